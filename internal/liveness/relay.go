@@ -109,7 +109,7 @@ func (r *Relay) receiveBatch(m *nats.Msg) {
 	for line := range strings.SplitSeq(string(m.Data), "\n") {
 		id, number, _ := strings.Cut(line, " ")
 		if reconnects, err := strconv.ParseUint(number, 10, 64); err == nil || number == slowMark {
-			r.handle(Keepalive{Worker: id, Keepalive: clientwire.Keepalive{Reconnects: reconnects, Slow: number == slowMark}})
+			r.handle(Keepalive{Worker: id, Reconnects: reconnects, Slow: number == slowMark})
 		}
 	}
 }

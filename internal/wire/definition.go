@@ -21,10 +21,10 @@ var ConfigNames = map[string]string{"group_field": "message_group_field", "queue
 
 // DefaultQueueDefinition returns a definition with every field at its default.
 func DefaultQueueDefinition() QueueDefinition {
-	return QueueDefinition{QueueOptions: protocol.QueueOptions{
+	return QueueDefinition{
 		Type: protocol.TypeStandard, QueueConcurrency: protocol.DefaultConcurrency,
 		MaxRetries: protocol.DefaultMaxRetries, BackoffMs: protocol.DefaultBackoffMs, TimeoutMs: protocol.DefaultTimeoutMs,
-	}}
+	}
 }
 
 // plainDefinition is a QueueDefinition without its JSON methods.

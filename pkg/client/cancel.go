@@ -109,7 +109,7 @@ func (m *deliveryTracker) findOrRevoke(key, shard string) (*Worker, *deliveryRec
 	if j := m.records[key]; j != nil {
 		return j.worker, j
 	}
-	m.records[key] = &deliveryRecord{key: key, shard: shard, settlement: settlement{outcome: protocol.Revoked}, finishedAt: time.Now()}
+	m.records[key] = &deliveryRecord{key: key, shard: shard, outcome: protocol.Revoked, finishedAt: time.Now()}
 	m.retain(m.records[key])
 	return nil, nil
 }

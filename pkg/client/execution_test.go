@@ -25,7 +25,7 @@ func TestAwaitExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 			case elapsed < time.Hour:
 				return ExecutionStatus{}, protocol.Errorf(protocol.CodeUnavailable, "outage")
 			}
-			return ExecutionStatus{Execution: "e", Finished: true, ExecutionCounts: protocol.ExecutionCounts{Dead: 1}}, nil
+			return ExecutionStatus{Execution: "e", Finished: true, Dead: 1}, nil
 		}, func(warning string) { warnings = append(warnings, warning) })
 		if want := []string{"paused", "outage"}; err != nil || got.Dead != 1 || !slices.Equal(warnings, want) {
 			t.Errorf("got %+v, %v and the warnings %q, want one dead letter and %q", got, err, warnings, want)
@@ -39,7 +39,7 @@ func TestAwaitExecution_ExplainsTimeout(t *testing.T) {
 		defer cancel()
 		got, err := awaitExecution(ctx, nil, func(time.Duration) (ExecutionStatus, error) {
 			signals := []protocol.AwaitedSignal{{Name: "approval"}, {Name: "approval"}}
-			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"paused"}, Signals: signals}, nil
+			return ExecutionStatus{Execution: "e", Ready: 2, Warnings: []string{"paused"}, Signals: signals}, nil
 		}, func(string) {})
 		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.HasSuffix(err.Error(), `2 ready, 0 in flight, 0 delayed, 0 in handover; paused; it waits for the signal "approval"`) || got.Ready != 2 {
 			t.Errorf("got %+v and %v, want the latest status and a TIMEOUT that describes it", got, err)
@@ -75,7 +75,7 @@ func TestAwaitExecution_ExplainsEarlyTimeoutAfterMinimalStatus(t *testing.T) {
 		defer cancel()
 		_, err := awaitExecution(ctx, &ExecutionStatus{Execution: "e"}, func(wait time.Duration) (ExecutionStatus, error) {
 			waitFor(ctx, nil, wait)
-			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"no consumer"}}, ctx.Err()
+			return ExecutionStatus{Execution: "e", Ready: 2, Warnings: []string{"no consumer"}}, ctx.Err()
 		}, func(string) {})
 		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.Contains(err.Error(), "2 ready") || !strings.Contains(err.Error(), "no consumer") {
 			t.Errorf("got %v, want TIMEOUT with the counts and the warning", err)

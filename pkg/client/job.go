@@ -71,7 +71,7 @@ func (f *Function) initJobWorker(concurrency int) {
 	spec := clientwire.SubscriptionSpec{
 		Concurrency: &concurrency,
 		// A job may come from a FIFO queue, so it must never run twice concurrently.
-		QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO},
+		Type: protocol.TypeFIFO,
 	}
 	f.jobs = f.c.newWorker(spec, func(ctx context.Context, d *Delivery) error {
 		output, err := f.handler(context.WithValue(ctx, jobKey{}, d), d.Data)

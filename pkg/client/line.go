@@ -41,7 +41,7 @@ type line struct {
 }
 
 func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
-	return &line{slots: slots{pool: pool, capacity: capacity}, out: out}
+	return &line{pool: pool, capacity: capacity, out: out}
 }
 
 // addIntake adds a subscription. If concurrency is nil, the intake has the mesh's default, which deliveries carry.

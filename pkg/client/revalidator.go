@@ -220,5 +220,5 @@ func (r *revalidator) revoke(d *Delivery) {
 // the same token is not mistaken for a duplicate.
 func (r *revalidator) discard(d *Delivery) {
 	r.p.tracker.drop(d.record)
-	r.p.sendOutcome(&deliveryRecord{key: d.record.key, shard: d.record.shard, settlement: settlement{outcome: protocol.Revoked}})
+	r.p.sendOutcome(&deliveryRecord{key: d.record.key, shard: d.record.shard, outcome: protocol.Revoked})
 }

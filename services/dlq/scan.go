@@ -243,7 +243,7 @@ func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 		}
 	}
 	slices.SortFunc(letters, compareDeadLetters)
-	return &scopeIndex{index: index{items: letters}}
+	return &scopeIndex{items: letters}
 }
 
 // handleBounds returns a cursor that covers only the dead letters that the shard holds now.

@@ -23,7 +23,7 @@ func TestRegistries_ListConfirmedRegistrations(t *testing.T) {
 		q := routeRequest("w", id, "a")
 		q.Revision = uint64(i + 1)
 		for f := range 500 {
-			q.Functions = append(q.Functions, clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: "n", ID: "f" + strconv.Itoa(f)}})
+			q.Functions = append(q.Functions, clientwire.DeclaredFunction{Namespace: "n", ID: "f" + strconv.Itoa(f)})
 		}
 		register(t, nc, q)
 		page := request[wire.SubscriptionsPage](t, nc, wire.OpSubscription.Subject, wire.SubscriptionsRequest{Execution: id})

@@ -61,7 +61,7 @@ func TestOnMessage_IsPrivate(t *testing.T) {
 			t.Errorf("called in %s: %v", namespace, err)
 		}
 	}
-	h := clientwire.RegisterRequest{WorkerID: "w1", Name: "w1", Functions: []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "mine", ID: protocol.FunctionOnMessage}}}}
+	h := clientwire.RegisterRequest{WorkerID: "w1", Name: "w1", Functions: []clientwire.DeclaredFunction{{Namespace: "mine", ID: protocol.FunctionOnMessage}}}
 	if code := registerErrorCode(t, nc, h); code != protocol.CodeForbidden {
 		t.Errorf("served: %s", code)
 	}
@@ -81,12 +81,12 @@ func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	if w, _ := shard.last(); !w.Subscriptions[0].Inactive || !w.Subscriptions[0].Draining {
 		t.Errorf("before its function is served: %+v", w)
 	}
-	h.Revision, h.Functions = 2, []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "default", ID: "orders::process"}}}
+	h.Revision, h.Functions = 2, []clientwire.DeclaredFunction{{Namespace: "default", ID: "orders::process"}}
 	register(t, nc, h)
 	if w, _ := shard.last(); !w.Subscriptions[0].Inactive {
 		t.Errorf("with the function of another namespace: %+v", w)
 	}
-	h.Revision, h.Functions = 3, []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "mine", ID: "orders::process"}}}
+	h.Revision, h.Functions = 3, []clientwire.DeclaredFunction{{Namespace: "mine", ID: "orders::process"}}
 	if r := register(t, nc, h); len(r.Warnings) > 0 {
 		t.Errorf("warnings: %q", r.Warnings)
 	}

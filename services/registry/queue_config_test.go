@@ -33,7 +33,7 @@ func TestQueueConfig_Parse(t *testing.T) {
 		protocol.QueueOptions
 	}
 	const unset = -1
-	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}}
+	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, Type: protocol.TypeConcurrent}
 	with := func(change func(p *policy)) policy {
 		p := plain
 		change(&p)

@@ -113,7 +113,7 @@ func TestRegister_StoresRecord(t *testing.T) {
 	next := watchWorkers(t, nc)
 	h := routeRequest("w1", execution, "/queue/scraping.tasks")
 	h.Subscriptions[0].Name = "web-scraper"
-	h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "default", ID: "math::add"}}}
+	h.Functions = []clientwire.DeclaredFunction{{Namespace: "default", ID: "math::add"}}
 
 	got := register(t, nc, h)
 	if got.User != "local" || got.KeepaliveMs != clientwire.KeepaliveInterval.Milliseconds() || len(got.Warnings) != 0 || len(got.Subscriptions) != 1 {
@@ -202,10 +202,10 @@ func TestRegister_RejectsInvalidRequest(t *testing.T) {
 		"timeout_ms":          {func(h *clientwire.RegisterRequest) { h.Subscriptions[0].TimeoutMs = 1 << 62 }, protocol.CodeInvalidArgs},
 		"control characters":  {func(h *clientwire.RegisterRequest) { h.Name = "a\nb" }, protocol.CodeInvalidArgs},
 		"function namespace": {func(h *clientwire.RegisterRequest) {
-			h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "a.b", ID: "f"}}}
+			h.Functions = []clientwire.DeclaredFunction{{Namespace: "a.b", ID: "f"}}
 		}, protocol.CodeInvalidName},
 		"function id": {func(h *clientwire.RegisterRequest) {
-			h.Functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "a", ID: "f>"}}}
+			h.Functions = []clientwire.DeclaredFunction{{Namespace: "a", ID: "f>"}}
 		}, protocol.CodeInvalidName},
 		"too many": {func(h *clientwire.RegisterRequest) {
 			h.Subscriptions = slices.Repeat(h.Subscriptions, 5000)
@@ -681,7 +681,7 @@ func TestRegister_TopicSubscriptions(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	h := topicRequest("w1", "/topic/news", "")
 	h.Subscriptions = append(h.Subscriptions,
-		clientwire.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", QueueOptions: protocol.QueueOptions{MaxRetries: 5}},
+		clientwire.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", MaxRetries: 5},
 		clientwire.SubscriptionSpec{Ref: "l", Kind: protocol.KindListen, Topic: "news"})
 	got := register(t, nc, h)
 	subs := workers(t, nc)[0].Subscriptions

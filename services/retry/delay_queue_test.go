@@ -89,7 +89,7 @@ func TestCancel_ReportsMessageInHandover(t *testing.T) {
 	got, err := shardhost.Await(meshtest.Context(t), shard, func(s *delayQueue, respond func(shardhost.AdminBatchResult)) {
 		e := s.later.peek()
 		s.Tick(start.Add(time.Minute))
-		selected := &selection{AdminBatch: shardhost.AdminBatch{Action: shardhost.OpCancel, ID: e.ID, Until: e.Key}}
+		selected := &selection{Action: shardhost.OpCancel, ID: e.ID, Until: e.Key}
 		selected.offer(e)
 		s.applyBatch(selected, respond)
 	})

@@ -276,7 +276,7 @@ func (f *fixture) startWorker(queue string, change func(*wire.Subscription)) *fa
 	id := nuid.Next()
 	sub := wire.Subscription{
 		ID: id + "-1", Worker: id, Queue: queue, Deliver: wire.DeliverSubject("local", id+"-1"),
-		Concurrency: 10, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
+		Concurrency: 10, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
 	}
 	if change != nil {
 		change(&sub)

@@ -23,7 +23,7 @@ func (f *fixture) jobWorker(function string) *fakeWorker {
 	f.revision++
 	w := f.workers[p.record.ID]
 	w.KVRevision = f.revision
-	w.Functions = []clientwire.ServedFunction{{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}}, Deliver: deliver}}
+	w.Functions = []clientwire.ServedFunction{{Namespace: protocol.DefaultNamespace, ID: function, Deliver: deliver}}
 	f.workers[w.ID] = w
 	return p
 }

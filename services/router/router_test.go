@@ -480,7 +480,7 @@ func TestRecovery_AcceptsReportOfUsersWorker(t *testing.T) {
 	_, err = f.nc.Subscribe(clientwire.WorkerSubject("alice/w", clientwire.VerbProbe), func(m *nats.Msg) { _ = m.Respond(nil) }) // fails only at the end of the test
 	f.must(err)
 	f.announceWorker(wire.Worker{ID: "alice/w", User: "alice", Subscriptions: []wire.Subscription{{
-		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds()},
+		ID: "s", Worker: "alice/w", Queue: queueOf("r"), Deliver: deliveries.Subject, Concurrency: 1, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
 	}}})
 	f.mustPublish("r")
 	m, err := deliveries.NextMsgWithContext(f.timeoutContext())

@@ -182,7 +182,7 @@ func (l *workload) observe(ctx context.Context, execution string, send statusReq
 	} else if err != nil {
 		return status, err
 	}
-	e := &model.Event{Kind: model.Status, Target: execution, State: status.State, Counts: status.ExecutionCounts, Interval: model.Interval{Start: start, End: time.Now()}}
+	e := &model.Event{Kind: model.Status, Target: execution, State: status.State, Counts: status.ExecutionCounts, Start: start, End: time.Now()}
 	l.locked(func() { l.history.Events = append(l.history.Events, e) })
 	if status.Finished {
 		l.trace.addf("%s is reported as %s and finished", execution, status.State)

@@ -213,7 +213,7 @@ func (p *pipeline) startWith(send statusRequest) {
 func (p *pipeline) signal(name, value string) {
 	start := time.Now()
 	_, err := p.l.producer.SignalExecution(p.l.Context(), p.Execution, name, []byte(value))
-	s := model.Signal{Interval: model.Interval{Start: start, End: time.Now()}, Name: name, Value: value, Code: protocol.CodeOf(err)}
+	s := model.Signal{Start: start, End: time.Now(), Name: name, Value: value, Code: protocol.CodeOf(err)}
 	if err != nil && !isTransient(err) && s.Code != protocol.CodeConflict {
 		p.l.Errorf("signalling %s: %v", p.Execution, err)
 	}
@@ -228,7 +228,7 @@ func (p *pipeline) observe() (protocol.ExecutionStatus, error) {
 	if err == nil {
 		status.Result = bytes.TrimSpace(status.Result)
 		p.l.locked(func() {
-			p.Reports = append(p.Reports, model.Report{Interval: model.Interval{Start: start, End: time.Now()}, Status: status})
+			p.Reports = append(p.Reports, model.Report{Start: start, End: time.Now(), Status: status})
 		})
 	} else if !isTransient(err) {
 		p.l.Errorf("status of %s: %v", p.Execution, err)

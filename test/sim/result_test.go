@@ -39,7 +39,7 @@ func (l *workload) observeMessage(m *model.Message, id string, isLast bool) erro
 	if err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
 		l.Errorf("status of %s: %v", id, err)
 	}
-	o := model.Observation{Interval: model.Interval{Start: start, End: time.Now()}, State: s.State, Result: string(s.Result), IsLast: isLast}
+	o := model.Observation{Start: start, End: time.Now(), State: s.State, Result: string(s.Result), IsLast: isLast}
 	l.locked(func() { m.Observations = append(m.Observations, o) })
 	return nil
 }

@@ -262,7 +262,7 @@ func (l *workload) withTraffic(f func()) {
 
 // record adds an event that may have taken effect from start until the time linger from now.
 func (l *workload) record(kind model.Kind, target string, start time.Time, linger time.Duration) {
-	e := &model.Event{Kind: kind, Target: target, Interval: model.Interval{Start: start, End: time.Now().Add(linger)}, Confirmed: linger == 0}
+	e := &model.Event{Kind: kind, Target: target, Start: start, End: time.Now().Add(linger), Confirmed: linger == 0}
 	l.locked(func() { l.history.Events = append(l.history.Events, e) })
 }
 

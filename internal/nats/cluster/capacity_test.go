@@ -9,8 +9,8 @@ import (
 func TestCapacity_IgnoresOnlyDiskThatClusterCanSpare(t *testing.T) {
 	node := func(name string, capacity int64, state wire.NodeState, connected int) report {
 		return report{
-			Membership: Membership{Members: []string{"a", "b", "c"}, Connected: connected},
-			Node:       wire.ClusterNode{Name: name, State: state}, Capacity: capacity,
+			Members: []string{"a", "b", "c"}, Connected: connected,
+			Node: wire.ClusterNode{Name: name, State: state}, Capacity: capacity,
 		}
 	}
 	small, medium, large := node("a", 1, wire.NodeOnline, 2), node("b", 2, wire.NodeOnline, 2), node("c", 3, wire.NodeOnline, 2)

@@ -10,7 +10,7 @@ func TestCheckPlacement_WaitsOnlyForMissingReplicas(t *testing.T) {
 	} {
 		var reports []report
 		for i, node := range nodes {
-			r := report{Membership: Membership{Members: make([]string, len(nodes)), IsMetaLeader: i == 0}}
+			r := report{Members: make([]string, len(nodes)), IsMetaLeader: i == 0}
 			if node != 'E' {
 				r.Replicas = map[string]Replica{"S": {Want: 3, IsLeader: node == 'L'}}
 			}

@@ -18,11 +18,11 @@ func newObservation() *observation {
 	o := &observation{
 		stores:  []wire.ClusterStore{{Name: "S", Service: "router", Shards: 2, WantReplicas: 3}},
 		streams: []*streamInfo{info}, connected: wire.ClusterNode{Name: "n1", State: wire.NodeOnline}, hasMetaLeader: true,
-		instances: []wire.Ready{{Service: "router", Instance: "n1", Ready: true, ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00", "router-01"}}}},
+		instances: []wire.Ready{{Service: "router", Instance: "n1", Ready: true, Shards: []string{"router-00", "router-01"}}},
 	}
 	for _, name := range names {
 		o.agents = append(o.agents, report{
-			Membership: Membership{Members: names, IsMetaLeader: name == "n1"}, Node: wire.ClusterNode{Name: name, State: wire.NodeOnline},
+			Members: names, IsMetaLeader: name == "n1", Node: wire.ClusterNode{Name: name, State: wire.NodeOnline},
 		})
 		if name != "n1" {
 			info.Cluster.Replicas = append(info.Cluster.Replicas, peerInfo{Name: name, Current: true, Silence: time.Millisecond})

@@ -10,7 +10,7 @@ import (
 func TestCompare_FindsDifferences(t *testing.T) {
 	type hashes = map[uint64]uint64
 	digest := func(first, last, messages uint64, h hashes) digestReply {
-		return digestReply{Digest: Digest{Hashes: h}, Replica: Replica{Content: Content{First: first, Last: last, Messages: messages}}}
+		return digestReply{Hashes: h, Replica: Replica{Content: Content{First: first, Last: last, Messages: messages}}}
 	}
 	intact := digest(1, 3, 3, hashes{1: 1, 2: 2, 3: 3})
 	for name, c := range map[string]struct {
@@ -31,7 +31,7 @@ func TestCompare_FindsDifferences(t *testing.T) {
 
 func TestCompare_DecidesOnlyAgainstMinorityWithoutExtraMessages(t *testing.T) {
 	digest := func(node string, hashes map[uint64]uint64) digestReply {
-		return digestReply{Node: node, Digest: Digest{Hashes: hashes}, Replica: Replica{Content: Content{First: 1, Last: 3, Messages: uint64(len(hashes))}}}
+		return digestReply{Node: node, Hashes: hashes, Replica: Replica{Content: Content{First: 1, Last: 3, Messages: uint64(len(hashes))}}}
 	}
 	intact, diverged, incomplete := map[uint64]uint64{1: 1, 2: 2, 3: 3}, map[uint64]uint64{1: 1, 2: 9, 3: 3}, map[uint64]uint64{1: 1, 3: 3}
 	for _, c := range []struct {

@@ -9,9 +9,9 @@ import (
 
 // viewAcrossBrokenLink returns the view of self, which has reached other only through n3 for the given time.
 func viewAcrossBrokenLink(self, other wire.ClusterNode, connected int, elapsed time.Duration) *View {
-	reports := []report{{Node: self, Membership: Membership{Members: []string{"peer id"}}}, {
+	reports := []report{{Node: self, Members: []string{"peer id"}}, {
 		Node: wire.ClusterNode{Name: "n3", State: wire.NodeOnline}, Peers: []wire.ClusterNode{self, other},
-		Membership: Membership{Members: []string{"n1", "n2", "n3"}},
+		Members: []string{"n1", "n2", "n3"},
 	}}
 	start := time.Unix(1, 0)
 	return new(View).next(self, reports, connected, start).next(self, reports, connected, start.Add(elapsed))

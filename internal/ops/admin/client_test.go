@@ -188,7 +188,7 @@ func TestBrokers_MergeRouters(t *testing.T) {
 func TestBrokers_AreNotCountedIfShardIsMissing(t *testing.T) {
 	ctx, c := newClient(t)
 	meshtest.Reply(t, c, wire.OpBrokers.Subject, wire.BrokersPage{
-		ShardCoverage: wire.ShardCoverage{Shards: firstShard, Total: 2}, Brokers: []wire.BrokerInfo{{ID: "b", Counted: true}},
+		Shards: firstShard, Total: 2, Brokers: []wire.BrokerInfo{{ID: "b", Counted: true}},
 	})
 	all, err := Brokers(ctx, c, false) // waits only briefly for further replies
 	noError(t, err)
@@ -197,7 +197,7 @@ func TestBrokers_AreNotCountedIfShardIsMissing(t *testing.T) {
 
 func TestStats_ReportUncoveredShards(t *testing.T) {
 	ctx, c := newClient(t)
-	meshtest.Reply(t, c, wire.OpStats.Subject, wire.Stats{Service: "router", ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00", "router-01", "router-03"}, Total: 4}})
+	meshtest.Reply(t, c, wire.OpStats.Subject, wire.Stats{Service: "router", Shards: []string{"router-00", "router-01", "router-03"}, Total: 4})
 	meshtest.Reply(t, c, wire.OpStats.Subject, wire.Stats{Service: "registry"})
 	all, missing, err := Stats(ctx, c)
 	noError(t, err)

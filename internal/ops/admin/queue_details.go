@@ -54,7 +54,7 @@ func ShowQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDetails, 
 	if name, ok := scope.NamedQueue(queue); ok {
 		return ShowNamedQueue(ctx, nc, name)
 	}
-	q := &QueueDetails{DefinedQueue: wire.DefinedQueue{Queue: queue}}
+	q := &QueueDetails{Queue: queue}
 	if !strings.HasPrefix(queue, scope.QueuePrefix+scope.AllExecutions) {
 		page, err := Queues(ctx, nc, wire.QueuesRequest{Queue: queue})
 		if len(page.Queues) == 0 {

@@ -28,7 +28,7 @@ var (
 func serveQueues(t *testing.T, c *nats.Conn, subject string, shards []string, queues ...wire.QueueInfo) {
 	t.Helper()
 	meshtest.Respond(t, c, subject, func(q wire.QueuesRequest) (wire.QueuesPage, error) {
-		page := wire.QueuesPage{ShardCoverage: wire.ShardCoverage{Shards: shards, Total: 2}}
+		page := wire.QueuesPage{Shards: shards, Total: 2}
 		for _, one := range queues {
 			if one.Queue <= q.After || q.Queue != "" && q.Queue != one.Queue || q.Topic != "" && q.Topic != one.Topic || q.Subscribers && one.Topic == "" {
 				continue
@@ -57,7 +57,7 @@ func serveExecutions(t *testing.T, c *nats.Conn) (run, newer protocol.ExecutionS
 	newer = protocol.ExecutionStatus{Execution: "second", StartedAt: time.Unix(2, 0).UTC()}
 	for e, shards := range map[*protocol.ExecutionStatus][]string{&run: firstShard, &newer: secondShard} {
 		meshtest.Reply(t, c, wire.OpExecutions.Subject, wire.ExecutionsPage{
-			Executions: []protocol.ExecutionStatus{*e}, ShardCoverage: wire.ShardCoverage{Shards: shards, Total: 2},
+			Executions: []protocol.ExecutionStatus{*e}, Shards: shards, Total: 2,
 		})
 	}
 	_, err := c.Subscribe(clientwire.SubjectExecutionStatus+"*", func(m *nats.Msg) {

@@ -31,7 +31,7 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 	noError(t, err)
 	_, err = layout.Open(ctx, js, layout.Options{Service: "router", Shards: 2, Memory: true})
 	noError(t, err)
-	meshtest.Reply(t, c, wire.OpReady.Subject, wire.Ready{ShardCoverage: wire.ShardCoverage{Shards: shardmap.Names("router", 2)}})
+	meshtest.Reply(t, c, wire.OpReady.Subject, wire.Ready{Shards: shardmap.Names("router", 2)})
 	for i := range 2 {
 		name := shardmap.Name("router", i)
 		ack, err := js.Publish(ctx, shardmap.Subject("router", name), nil)

@@ -202,10 +202,10 @@ func (m *Member) respond(ctx context.Context, msg *nats.Msg) {
 		m.poll(ctx)
 	}
 	build := m.o.Gate.Build()
-	r := report{UpgradeInstance: wire.UpgradeInstance{
+	r := report{
 		Service: m.o.Service, Instance: m.o.Instance, Version: m.o.Version,
 		Level: int(m.o.Gate.Level()), OldestLevel: int(build.Oldest), NewestLevel: int(build.Newest),
-	}}
+	}
 	for _, f := range build.Features {
 		r.Features = append(r.Features, wire.UpgradeFeature{Name: string(f.Feature), Level: int(f.Level), Summary: f.Summary})
 	}

@@ -64,14 +64,14 @@ var samples = map[string]struct {
 		wire.ExecutionRequest{Execution: "e"}, protocol.ExecutionStatus{State: protocol.ExecutionCancelled}, "execution=e", "state=cancelled",
 	},
 	wire.OpWebhookSet.Subject: {
-		wire.WebhookSetRequest{Name: "w", Secret: secret, WebhookSpec: wire.WebhookSpec{URL: "https://h/" + secret, Topic: "t"}},
+		wire.WebhookSetRequest{Name: "w", Secret: secret, URL: "https://h/" + secret, Topic: "t"},
 		wire.Webhook{Revision: 1},
 		"webhook=w topic=t", "revision=1",
 	},
 	wire.OpWebhookRotate.Subject: {wire.WebhookRotateRequest{Name: "w", Secret: secret}, wire.Webhook{SecretRef: secret}, "webhook=w", ""},
 	wire.OpWebhookRemove.Subject: {wire.WebhookRequest{Name: "w"}, protocol.Empty{}, "webhook=w", ""},
 	wire.OpScheduleAdd.Subject: {
-		wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: "0 3 * * *", Topic: "t", Payload: []byte(secret), Headers: map[string]string{"a": secret}}},
+		wire.ScheduleAddRequest{Name: "s", Cron: "0 3 * * *", Topic: "t", Payload: []byte(secret), Headers: map[string]string{"a": secret}},
 		wire.ScheduleAddReply{Changed: true},
 		`schedule=s topic=t cron="0 3 * * *"`, "",
 	},
@@ -81,9 +81,9 @@ var samples = map[string]struct {
 	},
 	wire.OpConfigEdit.Subject: {
 		wire.ConfigEdit{Change: secretJSON, Replace: true},
-		wire.ConfigEditReply{ConfigRevision: wire.ConfigRevision{
+		wire.ConfigEditReply{
 			Revision: 7, Differences: []wire.ConfigDifference{{Key: "a.b", Before: secretJSON}, {Key: "c", After: secretJSON}},
-		}},
+		},
 		"config=mesh replace=true", "revision=7 keys=a.b,c",
 	},
 	wire.OpUserAdd.Subject: {

@@ -67,10 +67,10 @@ type record struct {
 }
 
 func newRecord(q *wire.UserAddRequest) *record {
-	return &record{User: wire.User{
+	return &record{
 		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
 		Created: meshtime.Now(), Credentials: []wire.Credential{q.Credential},
-	}}
+	}
 }
 
 // Store reads and writes user records. It is safe for concurrent use. Its methods return

@@ -313,8 +313,8 @@ func (h *Host[O]) ready(context.Context, protocol.Empty) (wire.Ready, error) { /
 func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (wire.Stats, error) {
 	sum, err := h.sum(ctx)
 	return wire.Stats{
-		ShardCoverage: wire.ShardCoverage{Shards: sum.Shards, Total: h.leases.Total()},
-		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
+		Shards: sum.Shards, Total: h.leases.Total(),
+		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
 		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(),
 		Depths: sum.Depths.ByRoute(sum.Counts.Owners), RouteOwners: sum.Counts.RouteOwners(),
 		Gauges: map[string]float64{

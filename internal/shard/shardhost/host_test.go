@@ -69,7 +69,7 @@ func must(t *testing.T, err error) {
 func startHost(t *testing.T, m *shardhosttest.Mesh) (h *host) {
 	t.Helper()
 	h, err := shardhost.NewHost(shardhost.HostOptions[*owner]{
-		Service: "dlq", Options: shardhost.Options{Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true}, Gauge: "messages_dead",
+		Service: "dlq", Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true, Gauge: "messages_dead",
 		Queues:   wire.OpDLQQueues,
 		NewOwner: func() *owner { return &owner{} },
 		Fill:     func(info *wire.QueueInfo, idle int64) { info.Dead = idle },

@@ -124,7 +124,7 @@ func (c *compaction) oldestPinnedFrames(target uint64) (list []*frame, requests 
 		}
 		list = append(list, f)
 		if !c.onlyTables(f) {
-			requests = append(requests, readRequest{logPosition: logPosition{seq: f.seq}})
+			requests = append(requests, readRequest{seq: f.seq})
 		}
 	}
 	return list, requests

@@ -199,7 +199,7 @@ func (s *stage) acceptReplacing(old *Entry, m *message.Message, metas []message.
 	for i := range metas {
 		to[i].meta = metas[i]
 	}
-	r := stagedRecord{record: record{kind: KindAccept, Summary: brief, to: to, origin: o, dedup: dedup}, message: m, tag: tag}
+	r := stagedRecord{kind: KindAccept, Summary: brief, to: to, origin: o, dedup: dedup, message: m, tag: tag}
 	if old != nil {
 		r.key, r.entries = old.Key, []*Entry{old}
 	}

@@ -128,8 +128,8 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	abandoned, running, own := newName(time.Now().Add(-2*abandonedAge))+"-0", newExecution(), newExecution()
 	shardDown, brokerDown := newExecution(), newExecution()
 	meshtest.Reply(t, nc, wire.OpExecutions.Subject, wire.ExecutionsPage{
-		ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 1},
-		Executions:    []protocol.ExecutionStatus{{Execution: abandoned}, {Execution: running}, {Execution: "weekly-run"}},
+		Shards: []string{"router-00"}, Total: 1,
+		Executions: []protocol.ExecutionStatus{{Execution: abandoned}, {Execution: running}, {Execution: "weekly-run"}},
 	})
 	var mu sync.Mutex
 	cancels := map[string]int{}

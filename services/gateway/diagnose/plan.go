@@ -145,7 +145,7 @@ func (f *finder) addDeclared(ctx context.Context, nc *nats.Conn) error {
 			return err
 		}
 		for key := range page.Stages {
-			f.add(&wire.SubscriptionInfo{Subscription: wire.Subscription{Queue: scope.QueuePrefix + key, Route: strings.TrimPrefix(key, wire.StagePrefix)}})
+			f.add(&wire.SubscriptionInfo{Queue: scope.QueuePrefix + key, Route: strings.TrimPrefix(key, wire.StagePrefix)})
 		}
 		for i := range page.Queues {
 			if request.After = page.Queues[i].Queue; page.Queues[i].Declared {

@@ -12,10 +12,10 @@ import (
 
 // Each feature depends on its own capability, and the error names the broker and the feature.
 func TestCheckSupport_RejectsMissingCapability(t *testing.T) {
-	fifo := wire.Subscription{QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO, MaxRetries: 1}}
-	retries := wire.Subscription{QueueOptions: protocol.QueueOptions{MaxRetries: 7, BackoffMs: protocol.DefaultBackoffMs}}
-	slow := wire.Subscription{QueueOptions: protocol.QueueOptions{BackoffMs: 60_000}}
-	later := wire.Subscription{QueueOptions: protocol.QueueOptions{MaxRetries: 1, DelayMs: protocol.Some[int64](1000)}}
+	fifo := wire.Subscription{Type: protocol.TypeFIFO, MaxRetries: 1}
+	retries := wire.Subscription{MaxRetries: 7, BackoffMs: protocol.DefaultBackoffMs}
+	slow := wire.Subscription{BackoffMs: 60_000}
+	later := wire.Subscription{MaxRetries: 1, DelayMs: protocol.Some[int64](1000)}
 	for name, c := range map[string]struct {
 		required []broker.Feature
 		needs    driver.Capabilities
@@ -40,7 +40,7 @@ func TestCheckSupport_RejectsMissingCapability(t *testing.T) {
 	if err := broker.CheckSupport(fakeBroker(driver.Capabilities{TopicsOnly: true}), queue...); protocol.CodeOf(err) != protocol.CodeUnsupported || broker.CheckSupport(fakeBroker(driver.Capabilities{}), queue...) != nil {
 		t.Errorf("queue on a topics-only broker: got %v, want UNSUPPORTED", err)
 	}
-	plain := wire.Subscription{QueueOptions: protocol.QueueOptions{BackoffMs: protocol.DefaultBackoffMs}}
+	plain := wire.Subscription{BackoffMs: protocol.DefaultBackoffMs}
 	if err := broker.CheckSupport(fakeBroker(driver.Capabilities{}), broker.RequiredFeatures(&plain)...); err != nil {
 		t.Errorf("default subscription: got %v, want nil", err)
 	}
@@ -48,7 +48,7 @@ func TestCheckSupport_RejectsMissingCapability(t *testing.T) {
 
 func TestRetention_RefusedWithoutStorage(t *testing.T) {
 	for retention, want := range map[protocol.Retention]protocol.Code{"": "", "0s": "", "1s": protocol.CodeUnsupported, "forever": protocol.CodeUnsupported} {
-		sub := wire.Subscription{Queue: "news::observer:a", QueueOptions: protocol.QueueOptions{Retention: retention}}
+		sub := wire.Subscription{Queue: "news::observer:a", Retention: retention}
 		if err := broker.CheckSupport(fakeBroker(driver.Capabilities{TopicsOnly: true}), broker.RequiredFeatures(&sub)...); protocol.CodeOf(err) != want {
 			t.Errorf("retention %q: got %v, want code %q", retention, err, want)
 		}
@@ -57,7 +57,7 @@ func TestRetention_RefusedWithoutStorage(t *testing.T) {
 
 func TestRateLimit_RefusedWithoutStorage(t *testing.T) {
 	for limit, want := range map[protocol.RateLimit]protocol.Code{"": "", "none": "", "1/1s": protocol.CodeUnsupported} {
-		sub := wire.Subscription{Queue: "news::observer:a", QueueOptions: protocol.QueueOptions{RateLimit: limit}}
+		sub := wire.Subscription{Queue: "news::observer:a", RateLimit: limit}
 		if err := broker.CheckSupport(fakeBroker(driver.Capabilities{TopicsOnly: true}), broker.RequiredFeatures(&sub)...); protocol.CodeOf(err) != want {
 			t.Errorf("rate limit %q: got %v, want code %q", limit, err, want)
 		}

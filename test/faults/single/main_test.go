@@ -50,10 +50,8 @@ type observedDelivery struct {
 func snapshot(d *client.Delivery) *observedDelivery {
 	return &observedDelivery{
 		at: time.Now(),
-		Delivery: client.Delivery{
-			ID: d.ID, Execution: d.Execution, Route: d.Route, Attempt: d.Attempt,
-			MaxRetries: d.MaxRetries, Generation: d.Generation, Data: d.Data,
-		},
+		ID: d.ID, Execution: d.Execution, Route: d.Route, Attempt: d.Attempt,
+		MaxRetries: d.MaxRetries, Generation: d.Generation, Data: d.Data,
 	}
 }
 

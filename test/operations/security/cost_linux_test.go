@@ -336,7 +336,7 @@ func TestCost_AcceptsApplicationWith500Jobs(t *testing.T) {
 	m := secured.Start(t)
 	q := clientwire.RegisterRequest{WorkerID: "w", Name: "w", Namespace: "shop", Revision: 1, Jobs: true, Application: &clientwire.Application{Name: "shop", Queues: map[string]protocol.QueueOptions{}}}
 	for job := range 500 {
-		q.Functions = append(q.Functions, clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: "shop", ID: fmt.Sprint("job", job)}})
+		q.Functions = append(q.Functions, clientwire.DeclaredFunction{Namespace: "shop", ID: fmt.Sprint("job", job)})
 		q.Application.Queues[fmt.Sprint("shop.job", job)] = protocol.QueueOptions{}
 	}
 	worker := connect(t, m, m.AddUser(t, "shop", wire.RoleWorker, wire.Restrictions{Applications: []string{"shop"}}))

@@ -211,7 +211,7 @@ func (a application) definitionOverrides() {
 	a.register("v2", 1, `{"max_retries": 6, "type": "fifo", "serial": true, "on_dead_letter": "block", "backoff_max_ms": 2000, "timeout_ms": 50}`)
 	a.expect("max_retries 3 definition", "type concurrent definition", "serial <nil> definition", "on_dead_letter <nil> definition",
 		"backoff_max_ms 9000 definition", "timeout_ms 50 declaration")
-	plain := clientwire.SubscriptionSpec{Ref: "r", AllExecutions: true, Route: a.name + ".s", QueueOptions: protocol.QueueOptions{QueueConcurrency: 2}}
+	plain := clientwire.SubscriptionSpec{Ref: "r", AllExecutions: true, Route: a.name + ".s", QueueConcurrency: 2}
 	a.send(a.admin, clientwire.SubjectRegister, clientwire.RegisterRequest{WorkerID: "plain", Subscriptions: []clientwire.SubscriptionSpec{plain}}, "")
 	a.expectOf(a.stage, "queue_concurrency 2 subscriber", "max_retries 3 definition")
 	a.define(a.admin, "", `{"max_retries": null, "type": null, "backoff_ms": null}`, "")

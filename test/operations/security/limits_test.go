@@ -57,7 +57,7 @@ func observers(topic, prefix string, n int) []clientwire.SubscriptionSpec {
 	all := make([]clientwire.SubscriptionSpec, n)
 	for i := range all {
 		id := fmt.Sprint(prefix, i)
-		all[i] = clientwire.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, QueueOptions: protocol.QueueOptions{TimeoutMs: protocol.MaxObserverTimeoutMs}}
+		all[i] = clientwire.SubscriptionSpec{Ref: id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, TimeoutMs: protocol.MaxObserverTimeoutMs}
 	}
 	return all
 }
@@ -77,13 +77,13 @@ func TestLimits_RefuseOnlyTheUserThatExceedsThem(t *testing.T) { //nolint:tparal
 		},
 		wire.LimitFunctions: func(t *testing.T, c conn, id string) error {
 			t.Helper()
-			return register(t, c, clientwire.RegisterRequest{WorkerID: id, Functions: []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: c.user, ID: id}}}})
+			return register(t, c, clientwire.RegisterRequest{WorkerID: id, Functions: []clientwire.DeclaredFunction{{Namespace: c.user, ID: id}}})
 		},
 		wire.LimitObservers: func(t *testing.T, c conn, id string) error { // the queue outlives its worker
 			t.Helper()
 			worker := fmt.Sprint(id, "-", c.Stats().OutMsgs)
 			err := register(t, c, clientwire.RegisterRequest{WorkerID: worker, Subscriptions: []clientwire.SubscriptionSpec{
-				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, QueueOptions: protocol.QueueOptions{Retention: protocol.RetentionForever}},
+				{Ref: "r", Kind: protocol.KindObserve, Topic: c.user, Group: id, Retention: protocol.RetentionForever},
 			}})
 			request[protocol.Empty](t, c, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: worker})
 			return err

@@ -20,7 +20,7 @@ func atSecond(n int64) Interval { return Interval{time.Unix(n, 0), time.Unix(n, 
 func newJoinHistory() joinHistory {
 	item := func(id string, join *Item, second int64, outcome protocol.Outcome) *Item {
 		run := &Run{Interval: atSecond(second), MessageID: id, Attempt: 1, Outcome: outcome}
-		return &Item{Message: Message{ID: id, Execution: "e", Runs: []*Run{run}}, Join: join, Result: id}
+		return &Item{ID: id, Execution: "e", Runs: []*Run{run}, Join: join, Result: id}
 	}
 	final := item("final", nil, 5, protocol.Acknowledged)
 	final.IsHeld, final.IsFinal, final.Reads = true, true, []Read{{Interval: atSecond(5), Results: []string{"good"}, Skipped: 1}}

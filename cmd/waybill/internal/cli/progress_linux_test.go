@@ -110,7 +110,7 @@ func TestLiveView_DrawsRoutesAndErasesThem(t *testing.T) {
 			}
 		}
 	}
-	route := protocol.RouteStatus{Route: "parse", ExecutionCounts: protocol.ExecutionCounts{Published: 7, Acknowledged: 3}}
+	route := protocol.RouteStatus{Route: "parse", Published: 7, Acknowledged: 3}
 	stop := newLiveView(&app{stderr: tty, flags: &globals{}}).follow(ctx, func(_ context.Context, id string) (protocol.ExecutionStatus, error) {
 		return protocol.ExecutionStatus{Execution: id, State: protocol.ExecutionRunning, Routes: []protocol.RouteStatus{route}}, nil
 	}, "run")

@@ -47,11 +47,12 @@ func (c *scheduleAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	q := wire.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: wire.ScheduleSpec{
+	q := wire.ScheduleAddRequest{
+		Replace: c.Replace, Actor: actorName(),
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace,
 		Start: c.Start, Payload: data, Headers: headers, SkipIfPending: c.SkipIfPending,
-		RunSettings: wire.RunSettings{Ending: run.Ending, DeadlineMs: run.DeadlineMs, ResumableMs: run.ResumableMs, RetentionMs: run.RetentionMs},
-	}}
+		Ending: run.Ending, DeadlineMs: run.DeadlineMs, ResumableMs: run.ResumableMs, RetentionMs: run.RetentionMs,
+	}
 	return callAndShow(a, wire.OpScheduleAdd, q, func(a *app, reply *wire.ScheduleAddReply) {
 		s, state := &reply.Schedule, "is unchanged"
 		if reply.Changed {

@@ -43,10 +43,11 @@ func (c *webhookAddCmd) Run(a *app) error {
 	if !c.Replace {
 		generated = generateSecret(c.Secret)
 	}
-	q := wire.WebhookSetRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated), Replace: c.Replace, WebhookSpec: wire.WebhookSpec{
+	q := wire.WebhookSetRequest{
+		Name: c.Name, Secret: cmp.Or(c.Secret, generated), Replace: c.Replace,
 		URL: c.URL, Topic: c.Topic, ObserverID: c.ID, Group: c.Group,
 		Concurrency: c.Concurrency, QueueOptions: options,
-	}}
+	}
 	if c.Queue != "" {
 		if q.Execution, q.Route, err = parseExecutionQueue(c.Queue); err != nil {
 			return err

@@ -93,7 +93,7 @@ func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 func TestEmptyResults_ReportUnknownNames(t *testing.T) {
 	a := newTestAPI(t)
 	for _, subject := range []string{wire.OpQueues.Subject, wire.OpDelayedQueues.Subject, wire.OpDLQQueues.Subject} {
-		meshtest.Reply(t, a.nc, subject, wire.QueuesPage{ShardCoverage: wire.ShardCoverage{Shards: []string{"shard-00"}, Total: 1}})
+		meshtest.Reply(t, a.nc, subject, wire.QueuesPage{Shards: []string{"shard-00"}, Total: 1})
 	}
 	for _, subject := range []string{wire.OpDLQList.Subject, wire.OpDelayedList.Subject, wire.OpDLQRedrive.Subject, wire.OpObservers.Subject, wire.OpQueueRemove.Subject} {
 		meshtest.Reply(t, a.nc, subject, protocol.Empty{})

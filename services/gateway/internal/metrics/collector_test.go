@@ -228,7 +228,7 @@ func wantRouteSamples(t *testing.T, got string, samples ...string) {
 func TestHandler_ExportsDepthsOnlyIfComplete(t *testing.T) {
 	t.Parallel()
 	instance := func(service, shard string, depths map[string]wire.RouteDepth) wire.Stats {
-		return wire.Stats{Service: service, ShardCoverage: wire.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths, Gauges: map[string]float64{"queues": 1}}
+		return wire.Stats{Service: service, Shards: []string{shard}, Total: 2, Depths: depths, Gauges: map[string]float64{"queues": 1}}
 	}
 	got := scrapeAs(t, newTestCollector(t, admin.Reconciliation{},
 		instance("router", "0", map[string]wire.RouteDepth{"a": {Ready: 2, OldestReadyMs: 1500, Dead: 1}}),

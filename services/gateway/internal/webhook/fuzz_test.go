@@ -37,7 +37,7 @@ func FuzzWebhook(f *testing.F) {
 	f.Fuzz(func(t *testing.T, name, url, execution, route, topic, observer, group string, concurrency int, ms int64) {
 		w := wire.WebhookSpec{
 			URL: url, Execution: execution, Route: route, Topic: topic, ObserverID: observer, Group: group,
-			Concurrency: concurrency, QueueOptions: protocol.QueueOptions{MaxRetries: concurrency, BackoffMs: ms, TimeoutMs: ms},
+			Concurrency: concurrency, MaxRetries: concurrency, BackoffMs: ms, TimeoutMs: ms,
 		}
 		if checkWebhook(name, &w) != nil {
 			return

@@ -78,7 +78,7 @@ func (s *Store) Set(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook
 		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
 	}
 	now := meshtime.Now()
-	d := &record{Webhook: wire.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
+	d := &record{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}
 	d.setSecret(q.Secret, now)
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err

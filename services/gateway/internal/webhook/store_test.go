@@ -50,7 +50,7 @@ func newPolicy(t *testing.T, o egress.Options) *egress.Policy {
 }
 
 func definition(name string) wire.WebhookSetRequest {
-	return wire.WebhookSetRequest{Name: name, Secret: secretA, WebhookSpec: wire.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
+	return wire.WebhookSetRequest{Name: name, Secret: secretA, URL: "http://host/hook", Topic: "orders"}
 }
 
 func mustSet(t *testing.T, s *Store, q wire.WebhookSetRequest) wire.Webhook {
@@ -157,7 +157,7 @@ func TestStore_RefusesDeniedTarget(t *testing.T) {
 func TestStore_RefusesConflictingOrdering(t *testing.T) {
 	s, nc := openStore(t)
 	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{Subscriptions: []wire.SubscriptionInfo{
-		{Subscription: wire.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}},
+		{Name: "other", Topic: "orders", Group: "shared", Type: protocol.TypeFIFO},
 	}})
 	q := definition("w")
 	q.Type, q.Group = protocol.TypeConcurrent, "shared"
@@ -171,7 +171,7 @@ func TestStore_ComparesAllOrderingOptions(t *testing.T) {
 	s, nc := openStore(t)
 	serial := protocol.QueueOptions{Type: protocol.TypeFIFO, Serial: protocol.Some(true), MaxPriority: 3}
 	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{Subscriptions: []wire.SubscriptionInfo{
-		{Subscription: wire.Subscription{Name: "other", Topic: "orders", Group: "shared", QueueOptions: serial}},
+		{Name: "other", Topic: "orders", Group: "shared", QueueOptions: serial},
 	}})
 	q := definition("w")
 	q.Group = "shared"

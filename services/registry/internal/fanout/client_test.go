@@ -88,7 +88,7 @@ func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 			return wire.ValidateReply{Warnings: []string{shard, "shared"}}, nil
 		})
 	}
-	warnings, err := c.Validate(t.Context(), []wire.Subscription{{Execution: "*", Queue: "/queue/*/r", QueueOptions: protocol.QueueOptions{MaxPriority: 5}}})
+	warnings, err := c.Validate(t.Context(), []wire.Subscription{{Execution: "*", Queue: "/queue/*/r", MaxPriority: 5}})
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "warnings", warnings, append(shards, "shared"))
 }
@@ -98,16 +98,16 @@ func TestEffectivePolicies_MatchRequestOrder(t *testing.T) {
 	for _, shard := range []string{"router-00", "router-01"} {
 		registrytest.Respond(t, env, wire.OwnerSubject(shard, wire.VerbValidate), func(_ string, q wire.ValidateRequest) (r wire.ValidateReply, err error) {
 			for _, sub := range q.Subscriptions {
-				r.Effective = append(r.Effective, wire.EffectivePolicy{QueueOptions: protocol.QueueOptions{MaxRetries: sub.MaxRetries}})
+				r.Effective = append(r.Effective, wire.EffectivePolicy{MaxRetries: sub.MaxRetries})
 			}
 			return r, nil
 		})
 	}
 	got, err := c.EffectivePolicies(t.Context(), []wire.Subscription{
-		{Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, {Queue: queueOn(2), QueueOptions: protocol.QueueOptions{MaxRetries: 2}}, {Queue: queueOn(0), QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {Queue: queueOn(1), QueueOptions: protocol.QueueOptions{MaxRetries: 4}},
+		{Queue: queueOn(1), MaxRetries: 1}, {Queue: queueOn(2), MaxRetries: 2}, {Queue: queueOn(0), MaxRetries: 3}, {Queue: queueOn(1), MaxRetries: 4},
 	})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "policies", got, []*wire.EffectivePolicy{{QueueOptions: protocol.QueueOptions{MaxRetries: 1}}, nil, {QueueOptions: protocol.QueueOptions{MaxRetries: 3}}, {QueueOptions: protocol.QueueOptions{MaxRetries: 4}}})
+	registrytest.Equal(t, "policies", got, []*wire.EffectivePolicy{{MaxRetries: 1}, nil, {MaxRetries: 3}, {MaxRetries: 4}})
 }
 
 func TestClient_BeforeFirstRouter(t *testing.T) {

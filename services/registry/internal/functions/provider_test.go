@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { meshtest.Main(m) }
 func worker(name, namespace string, functions ...string) wire.Worker {
 	w := wire.Worker{ID: "secret-" + name, Name: name, Namespace: namespace}
 	for _, id := range functions {
-		w.Functions = append(w.Functions, clientwire.ServedFunction{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: namespace, ID: id}}})
+		w.Functions = append(w.Functions, clientwire.ServedFunction{Namespace: namespace, ID: id})
 	}
 	return w
 }

@@ -50,7 +50,7 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Bucke
 	if err != nil {
 		return nil, fmt.Errorf("failed to open bucket %s: %w", BucketName, err)
 	}
-	return &Bucket{Bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, js: js, stream: stream}, nil
+	return &Bucket{KV: kv, Unavailable: unavailable, js: js, stream: stream}, nil
 }
 
 // Put stores r like Append and then purges the key's earlier revisions.

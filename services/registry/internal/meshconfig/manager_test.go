@@ -161,7 +161,7 @@ func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
 		"counters":          {Counted: true, UnreconciledQueues: 1},
 		"unbound":           {Counted: true, PendingOps: 1},
 	} {
-		page, err := json.Marshal(wire.BrokersPage{ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 1}, Revision: 2, Brokers: []wire.BrokerInfo{broker}})
+		page, err := json.Marshal(wire.BrokersPage{Shards: []string{"router-00"}, Total: 1, Revision: 2, Brokers: []wire.BrokerInfo{broker}})
 		registrytest.NoError(t, err)
 		sub, err := env.Conn.Subscribe(wire.OpBrokers.Subject, func(m *nats.Msg) { _ = m.Respond(page) })
 		registrytest.NoError(t, err)
@@ -180,7 +180,7 @@ func TestRetirementBlocker_RequiresReplyForEachShard(t *testing.T) {
 	m := newManager(t, env, Options{})
 	for range 2 { // the previous and the current owner of one shard
 		meshtest.Reply(t, env.Conn, wire.OpBrokers.Subject, wire.BrokersPage{
-			ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 2}, Brokers: []wire.BrokerInfo{{Counted: true}},
+			Shards: []string{"router-00"}, Total: 2, Brokers: []wire.BrokerInfo{{Counted: true}},
 		})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // ends the wait for the other shard

@@ -39,7 +39,7 @@ func (f *fakeRouter) Start(ctx context.Context, t Tick) error {
 	})
 }
 
-var endsWithLast = wire.RunSettings{Ending: clientwire.Ending{Final: &protocol.StageMessage{Route: "last"}}}
+var endsWithLast = wire.RunSettings{Final: &protocol.StageMessage{Route: "last"}}
 
 // putStarter adds the schedule s, which starts an execution every hour.
 func (f *fixture) putStarter() {

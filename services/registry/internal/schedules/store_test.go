@@ -31,7 +31,7 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", wire.MaxScheduleBytes) + `"}`},
 		} {
 			for _, change := range changes {
-				q := wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: "@daily", Queue: "run/route"}}
+				q := wire.ScheduleAddRequest{Name: "s", Cron: "@daily", Queue: "run/route"}
 				if err := json.Unmarshal([]byte("{"+change+"}"), &q); err != nil {
 					t.Fatal(err)
 				}
@@ -73,7 +73,7 @@ func TestAdd_AcceptsStandardCron(t *testing.T) {
 func TestAdd_IsIdempotent(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		add := func(cron, queue string) (wire.ScheduleAddReply, error) {
-			return f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: cron, Queue: queue}})
+			return f.store.add(t.Context(), wire.ScheduleAddRequest{Name: "s", Cron: cron, Queue: queue})
 		}
 		if r, err := add("0 3 * * *", "run/route"); err != nil || !r.Changed || time.Until(r.Schedule.NextRun) != 3*time.Hour {
 			t.Errorf("got %+v and %v, want a new schedule that runs at 03:00", r, err)
@@ -121,7 +121,7 @@ func TestStore_LimitsAndPagesSchedules(t *testing.T) {
 func TestEncode_PublishesAsAuthenticatedUser(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
 		for user, want := range map[string]string{"alice": "alice", "": "schedule/s"} {
-			q := wire.ScheduleAddRequest{ScheduleSpec: wire.ScheduleSpec{Name: "s", Cron: "@daily", Topic: "t" + user}, Replace: true, Actor: "bob"}
+			q := wire.ScheduleAddRequest{Name: "s", Cron: "@daily", Topic: "t" + user, Replace: true, Actor: "bob"}
 			f.store.add(mesh.WithUser(t.Context(), user), q)
 			r, _ := load(t.Context(), f.bucket, "s")
 			msg, err := encode("_INBOX.test", clientwire.ShardInfo{Shards: 1}, Tick{Spec: &r.ScheduleSpec, User: r.User})

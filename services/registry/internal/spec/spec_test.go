@@ -127,7 +127,7 @@ func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
 	}
 	five := 5
 	sub = mustBuild(t, clientwire.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []clientwire.SubscriptionSpec{{
-		Ref: "r", Kind: protocol.KindObserve, Topic: "news", QueueOptions: protocol.QueueOptions{MaxRetries: 2, BackoffMs: 20, Type: protocol.TypeFIFO, MaxPriority: 2}, Concurrency: &five,
+		Ref: "r", Kind: protocol.KindObserve, Topic: "news", MaxRetries: 2, BackoffMs: 20, Type: protocol.TypeFIFO, MaxPriority: 2, Concurrency: &five,
 		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
 	}}})
 	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || !sub.Serial.Value {
@@ -178,7 +178,7 @@ func TestBuildWorker_KeepsSinceUnlessQueueOptionsChange(t *testing.T) {
 
 func TestRegisterReply_WildcardCoversAllDeliverySubjects(t *testing.T) {
 	h := observerRequest(`{"topic":"news"}`)
-	f := clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: "shop", ID: "f"}}
+	f := clientwire.DeclaredFunction{Namespace: "shop", ID: "f"}
 	h.Frames, h.Jobs, h.Functions = true, true, []clientwire.DeclaredFunction{f, f}
 	w, err := build(h)
 	registrytest.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 
 // record returns a worker's record with one topic subscription for each queue.
 func record(id string, revision uint64, queues ...string) *workerDoc {
-	doc := &workerDoc{Worker: wire.Worker{ID: id, Name: id, KVRevision: revision}}
+	doc := &workerDoc{ID: id, Name: id, KVRevision: revision}
 	for _, queue := range queues {
 		doc.Subscriptions = append(doc.Subscriptions, wire.Subscription{ID: id + queue, Worker: id, Topic: "news", Queue: queue})
 	}
@@ -102,7 +102,7 @@ func TestFeed_ReportsOnlyChanges(t *testing.T) {
 	serving := func(ids ...string) *workerDoc {
 		doc := record("w", 1)
 		for _, id := range ids {
-			doc.Functions = append(doc.Functions, clientwire.ServedFunction{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{ID: id}}})
+			doc.Functions = append(doc.Functions, clientwire.ServedFunction{ID: id})
 		}
 		return doc
 	}

@@ -41,10 +41,10 @@ func register(t *testing.T, d *Directory, worker string, revision uint64, subs .
 func TestRegister_ChecksBucketWhenCacheIsStale(t *testing.T) {
 	env := registrytest.New(t)
 	a, b := newDirectory(env), newDirectory(env)
-	register(t, a, "w1", 2, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}})
+	register(t, a, "w1", 2, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeFIFO})
 	_, err := b.Register(t.Context(), clientwire.RegisterRequest{WorkerID: "w1", Revision: 1})
 	registrytest.WantError(t, err, protocol.CodeConflict, "older than the stored revision 2")
-	reply := register(t, b, "w2", 1, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
+	reply := register(t, b, "w2", 1, clientwire.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeConcurrent})
 	if len(reply.Refused) != 1 || reply.Refused[0].Error.Code != protocol.CodeConflict {
 		t.Errorf("got refusals %+v, want CONFLICT for the contradicting ordering", reply.Refused)
 	}
@@ -72,9 +72,9 @@ func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
 
 func TestForgetOptions_KeepsLaterOptions(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
-	register(t, d, "w1", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
+	register(t, d, "w1", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "earlier", MaxRetries: 7})
 	limit := time.Now()
-	register(t, d, "w2", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", QueueOptions: protocol.QueueOptions{MaxRetries: 7}})
+	register(t, d, "w2", 1, clientwire.SubscriptionSpec{Ref: "1", Execution: "e", Route: "later", MaxRetries: 7})
 	_, err := d.ForgetOptions(t.Context(), wire.ForgetOptionsRequest{Execution: "e", Before: limit})
 	registrytest.NoError(t, err)
 	for route, want := range map[string]int{"earlier": 0, "later": 7} {

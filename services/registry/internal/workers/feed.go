@@ -43,7 +43,7 @@ type event struct {
 // nil.
 func (f *feed) workerChanged(before, now *workerDoc) {
 	if before == nil || before.Removed {
-		before = &workerDoc{Worker: wire.Worker{Removed: true}}
+		before = &workerDoc{Removed: true}
 	}
 	name := wire.WorkerName{Name: now.Name, Namespace: spec.Namespace(&now.Worker)}
 	if before.Removed != now.Removed {

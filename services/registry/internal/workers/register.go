@@ -191,7 +191,7 @@ func (d *Directory) Deregister(ctx context.Context, b clientwire.DeregisterReque
 			return protocol.Empty{}, nil
 		}
 		if doc == nil {
-			doc = &workerDoc{Worker: wire.Worker{ID: b.WorkerID}}
+			doc = &workerDoc{ID: b.WorkerID}
 		}
 		if doc.Removed {
 			// A concurrent removal has stored its marker but may not have applied it yet. The reply

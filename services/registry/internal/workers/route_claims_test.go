@@ -20,7 +20,7 @@ func TestRouteClaims_LimitOptionsThatOutliveSubscriptions(t *testing.T) {
 		q := clientwire.RegisterRequest{WorkerID: "w", Revision: 1}
 		for i := range 10 {
 			route := fmt.Sprint(prefix, i)
-			q.Subscriptions = append(q.Subscriptions, clientwire.SubscriptionSpec{Ref: route, Execution: "a", Route: route, QueueOptions: protocol.QueueOptions{MaxRetries: retries}})
+			q.Subscriptions = append(q.Subscriptions, clientwire.SubscriptionSpec{Ref: route, Execution: "a", Route: route, MaxRetries: retries})
 		}
 		_, err := d.Register(as(t, user), q)
 		return err

@@ -100,7 +100,7 @@ func TestDeregister_CannotNameAnotherUsersWorker(t *testing.T) {
 
 func TestRegister_EnforcesRestrictionsWithoutSideEffects(t *testing.T) {
 	d, env := newUserDirectory(t)
-	permitted := clientwire.SubscriptionSpec{Ref: "ok", Kind: protocol.KindObserve, Topic: "a.news", QueueOptions: protocol.QueueOptions{MaxRetries: 9}}
+	permitted := clientwire.SubscriptionSpec{Ref: "ok", Kind: protocol.KindObserve, Topic: "a.news", MaxRetries: 9}
 	for _, sub := range []clientwire.SubscriptionSpec{
 		{Execution: "b", Route: "r"},
 		{Kind: protocol.KindListen, Topic: "/topic/b.news"},
@@ -114,7 +114,7 @@ func TestRegister_EnforcesRestrictionsWithoutSideEffects(t *testing.T) {
 		_, err := d.Register(as(t, "alice"), clientwire.RegisterRequest{WorkerID: "w", Subscriptions: []clientwire.SubscriptionSpec{permitted, sub}})
 		registrytest.WantError(t, err, protocol.CodeForbidden, "")
 	}
-	functions := []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "b", ID: "f"}}}
+	functions := []clientwire.DeclaredFunction{{Namespace: "b", ID: "f"}}
 	_, err := d.Register(as(t, "alice"), clientwire.RegisterRequest{WorkerID: "w", Functions: functions})
 	registrytest.WantError(t, err, protocol.CodeForbidden, `namespace "b"`)
 	keys, err := env.Bucket.Keys(t.Context(), ">")
@@ -127,12 +127,12 @@ func TestRegister_EnforcesRestrictionsWithoutSideEffects(t *testing.T) {
 func TestRegister_HidesOtherUsersFromRestrictedUser(t *testing.T) {
 	d, _ := newUserDirectory(t)
 	_, err := d.Register(as(t, "bob"), clientwire.RegisterRequest{
-		WorkerID: "w", Name: "secret", Functions: []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: "b", ID: "f"}}},
-		Subscriptions: []clientwire.SubscriptionSpec{{Ref: "r", Name: "secret", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 2, Type: protocol.TypeFIFO}}},
+		WorkerID: "w", Name: "secret", Functions: []clientwire.DeclaredFunction{{Namespace: "b", ID: "f"}},
+		Subscriptions: []clientwire.SubscriptionSpec{{Ref: "r", Name: "secret", Execution: "a", Route: "r", MaxRetries: 2, Type: protocol.TypeFIFO}},
 	})
 	registrytest.NoError(t, err)
-	warned := registerAs(t, d, "alice", "w1", clientwire.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{MaxRetries: 3}})
-	refused := registerAs(t, d, "alice", "w2", clientwire.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent}})
+	warned := registerAs(t, d, "alice", "w1", clientwire.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", MaxRetries: 3})
+	refused := registerAs(t, d, "alice", "w2", clientwire.SubscriptionSpec{Ref: "r", Execution: "a", Route: "r", Type: protocol.TypeConcurrent})
 	for _, text := range []string{warned.Warnings[0], refused.Refused[0].Error.Message} {
 		if strings.Contains(text, "secret") || !strings.Contains(text, "another user") {
 			t.Errorf("got %q, want a reference to another user without names", text)

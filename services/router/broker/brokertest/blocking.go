@@ -144,7 +144,7 @@ func (s *suite) pastBusyFunction(b Backlog) {
 	ids := s.enqueueBacklog(b, "slow")
 	last := s.enqueue("fast", "{}").MessageID
 	slow := s.unregistered()
-	slow.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: "slow"}, Concurrency: 1}}
+	slow.functions = []clientwire.DeclaredFunction{{Namespace: s.execution, ID: "slow", Concurrency: 1}}
 	slow.register()
 	running := slow.next()
 	s.awaitUnblocked(s.jobWorker("fast"), last)

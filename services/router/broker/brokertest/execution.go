@@ -215,8 +215,8 @@ func (s *suite) executionSummary() {
 	got := s.awaitState(protocol.ExecutionSucceeded, 0)
 	equal(s, "totals", got.ExecutionCounts, protocol.ExecutionCounts{Published: 3, Acknowledged: 3, FailedAttempts: 1})
 	want := []protocol.RouteStatus{
-		{Route: "a", ExecutionCounts: protocol.ExecutionCounts{Published: 1, Acknowledged: 1, FailedAttempts: 1}, Next: []string{"b"}},
-		{Route: "b", ExecutionCounts: protocol.ExecutionCounts{Published: 2, Acknowledged: 2}},
+		{Route: "a", Published: 1, Acknowledged: 1, FailedAttempts: 1, Next: []string{"b"}},
+		{Route: "b", Published: 2, Acknowledged: 2},
 	}
 	for i := range got.Routes {
 		r := &got.Routes[i]

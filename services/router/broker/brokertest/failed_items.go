@@ -42,7 +42,7 @@ func (s *suite) wantRedriveRefused(id string) {
 // startWithFinal starts the test's execution with one message of the group "g" for each payload, and the final stage "final".
 func (s *suite) startWithFinal(payloads ...string) {
 	s.Helper()
-	q := startRequest{Ending: clientwire.Ending{Final: finalOn("final")}}
+	q := startRequest{Final: finalOn("final")}
 	for _, payload := range payloads {
 		q.Input = append(q.Input, protocol.StageMessage{Route: "r", Data: []byte(payload), Headers: map[string]string{protocol.HeaderGroup: "g"}})
 	}
@@ -109,7 +109,7 @@ func (s *suite) skipRacesRedrive() {
 // finalIsNeverSkipped checks that only a redrive helps a final stage, even if its route has a budget and a success.
 func (s *suite) finalIsNeverSkipped() {
 	w := s.worker(withBudget(s.on("r"), 5))
-	s.sendStart(startRequest{Input: inputOf("work"), Ending: clientwire.Ending{Final: finalOn("r")}})
+	s.sendStart(startRequest{Input: inputOf("work"), Final: finalOn("r")})
 	w.expect("work").end(protocol.Acknowledged)
 	final := w.expect(finalPayload)
 	final.endWith(protocol.Rejected, "broken")

@@ -39,7 +39,7 @@ func (s *suite) jobWorker(functions ...string) *worker {
 	s.Helper()
 	w := s.unregistered()
 	for _, f := range functions {
-		w.functions = append(w.functions, clientwire.DeclaredFunction{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: f}})
+		w.functions = append(w.functions, clientwire.DeclaredFunction{Namespace: s.execution, ID: f})
 	}
 	w.register()
 	return w
@@ -284,7 +284,7 @@ func (s *suite) jobConcurrency() {
 	}
 	s.awaitDone(0)
 	one := s.unregistered()
-	one.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution, ID: "h"}, Concurrency: 1}}
+	one.functions = []clientwire.DeclaredFunction{{Namespace: s.execution, ID: "h", Concurrency: 1}}
 	one.register()
 	s.enqueue("h", "1")
 	s.enqueue("h", "2")
@@ -399,7 +399,7 @@ func (s *suite) jobPriority() {
 func (s *suite) jobNamespaces() {
 	s.define(`{}`)
 	one, other := s.jobWorker("f"), s.unregistered()
-	other.functions = []clientwire.DeclaredFunction{{FunctionSpec: clientwire.FunctionSpec{Namespace: s.execution + "-2", ID: "f"}}}
+	other.functions = []clientwire.DeclaredFunction{{Namespace: s.execution + "-2", ID: "f"}}
 	other.register()
 	s.enqueue("f", "1")
 	if _, err := s.callEnqueue(wire.EnqueueRequest{Queue: s.execution, Namespace: s.execution + "-2", FunctionID: "f", Data: json.RawMessage("2")}); err != nil {

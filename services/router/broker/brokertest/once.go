@@ -24,7 +24,7 @@ func (s *suite) onceRing() {
 	spec.OnceField = "page"
 	w := s.worker(spec)
 	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishQueueSubject(s.execution, "r"))
-	s.sendStart(startRequest{Input: slices.Repeat(inputOf(page(0)), 2), Ending: clientwire.Ending{Final: finalOn("r")}})
+	s.sendStart(startRequest{Input: slices.Repeat(inputOf(page(0)), 2), Final: finalOn("r")})
 	for i := range pages {
 		w.expect(page(i)).emit(followUp("r", page(i+1)), followUp("r", "again", clientwire.HeaderOnceKey, strconv.Itoa((i+1)%pages)))
 	}

@@ -640,7 +640,7 @@ func (s *suite) priorityAfterBacklog() {
 	}
 	// The shard counts a publish before it confirms it, so broker counts may lag.
 	nc, subject := s.serviceConn(), s.shardSubject("r", wire.VerbValidate)
-	q := wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: scope.ScopedName(s.execution, "r"), QueueOptions: protocol.QueueOptions{MaxPriority: spec.MaxPriority}}}}
+	q := wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: scope.ScopedName(s.execution, "r"), MaxPriority: spec.MaxPriority}}}
 	var err error
 	s.eventually("a reply on "+subject, func() bool {
 		_, err = mesh.Request[wire.ValidateReply](s.callContext(), nc, subject, q)

@@ -51,7 +51,7 @@ func (s *suite) wantRunResult(want string) {
 // startOverRestart checks that a start takes effect once, and that its input, result, trace and timings are kept.
 func (s *suite) startOverRestart() {
 	const traceID = "0af7651916cd43dd8448eb211c80319c"
-	q := startRequest{Input: inputOf("work", "x-item", "1"), Ending: clientwire.Ending{Final: finalOn("total")}, ResumableMs: 2000}
+	q := startRequest{Input: inputOf("work", "x-item", "1"), Final: finalOn("total"), ResumableMs: 2000}
 	traced := q
 	traced.Input = inputOf("work", "x-item", "1", protocol.HeaderTraceparent, "00-"+traceID+"-b7ad6b7169203331-01")
 	first := s.sendStart(traced)
@@ -86,9 +86,9 @@ func (s *suite) startOverRestart() {
 func (s *suite) startRefused() {
 	for code, all := range map[protocol.Code][]startRequest{
 		protocol.CodeInvalidArgs:     {{DeadlineMs: -1}, {ResumableMs: 999}, {RetentionMs: 1}, {RerunOf: "other"}},
-		protocol.CodeInvalidName:     {{Input: []protocol.StageMessage{{Route: "/queue/other/r"}}}, {Ending: clientwire.Ending{Final: finalOn("")}}},
+		protocol.CodeInvalidName:     {{Input: []protocol.StageMessage{{Route: "/queue/other/r"}}}, {Final: finalOn("")}},
 		protocol.CodeReservedHeader:  {{Input: inputOf("", clientwire.HeaderResults, "1")}, {Input: inputOf("", clientwire.HeaderSignal, "approval")}},
-		protocol.CodeUnsupported:     {{Ending: clientwire.Ending{Final: &inputOf("", clientwire.HeaderOnceKey, "k")[0]}}},
+		protocol.CodeUnsupported:     {{Final: &inputOf("", clientwire.HeaderOnceKey, "k")[0]}},
 		protocol.CodePayloadTooLarge: {{Input: inputOf(string(make([]byte, clientwire.MaxInputBytes)))}},
 	} {
 		for _, q := range all {
@@ -102,7 +102,7 @@ func (s *suite) startRefused() {
 	s.wantRunResult("")
 
 	s.execution += "b"
-	s.sendStart(startRequest{Ending: clientwire.Ending{Final: finalOn("r")}})
+	s.sendStart(startRequest{Final: finalOn("r")})
 	s.worker(s.on("r")).expect(finalPayload).reply(&nats.Msg{Data: []byte("0")})
 	s.wantRunResult("0")
 }
@@ -130,7 +130,7 @@ func (s *suite) startRerun() {
 
 // startDeadline checks that a missed deadline cancels an execution, and wakes a waiting request.
 func (s *suite) startDeadline() {
-	s.sendStart(startRequest{Input: inputOf("work"), Ending: clientwire.Ending{Final: finalOn("total")}, DeadlineMs: 200})
+	s.sendStart(startRequest{Input: inputOf("work"), Final: finalOn("total"), DeadlineMs: 200})
 	got := s.awaitState(protocol.ExecutionCancelled, 0)
 	if got.Reason != protocol.EndDeadline || got.EndedAt.Before(got.Deadline) {
 		s.Errorf("got %+v, want a cancellation at the deadline", got)

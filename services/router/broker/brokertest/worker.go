@@ -56,7 +56,7 @@ func (s *suite) worker(specs ...clientwire.SubscriptionSpec) *worker {
 
 // on returns a subscription to a route of the test's execution, with a 1 ms backoff.
 func (s *suite) on(route string) clientwire.SubscriptionSpec {
-	return clientwire.SubscriptionSpec{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}
+	return clientwire.SubscriptionSpec{Ref: route, Execution: s.execution, Route: route, BackoffMs: 1}
 }
 
 // unregistered returns a connected worker that has not registered yet.

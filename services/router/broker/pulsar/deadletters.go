@@ -256,7 +256,7 @@ func (b *Broker) move(ctx context.Context, from source, to string, last position
 		if err != nil || stats.Backlog == 0 {
 			return err
 		}
-		m := &backlogMove{backlogReader: backlogReader{b: b, from: from, remaining: stats.Backlog, isMove: true}, to: to, end: last}
+		m := &backlogMove{b: b, from: from, remaining: stats.Backlog, isMove: true, to: to, end: last}
 		if err := m.run(ctx); err != nil || m.hasPassedEnd {
 			return err
 		}

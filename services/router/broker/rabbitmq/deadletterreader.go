@@ -84,7 +84,7 @@ func (b *browser) openDeadLetters(queue string, _ protocol.MessageID) (driveruti
 	if err != nil {
 		return nil, err
 	}
-	return &deadLetterReader{republisher: republisher{b: b, n: n}, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]firstCopy{}}, nil
+	return &deadLetterReader{b: b, n: n, size: firstWindow, held: map[string]heldLetter{}, seen: map[seenKey]firstCopy{}}, nil
 }
 
 // Name returns the name of the dead-letter queue.

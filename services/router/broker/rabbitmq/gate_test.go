@@ -44,7 +44,7 @@ func TestGate_HoldsOnlyAffectedTargetInOrder(t *testing.T) {
 		q, topic := g.queues.add("new"), target{exchange: "topic"}
 		g.write(&outgoing{target: topic, queues: []string{"old", "new"}, message: amqp.Publishing{MessageId: "1"}})
 		g.write(&outgoing{target: topic, queues: []string{"old"}, message: amqp.Publishing{MessageId: "2"}})
-		g.write(&outgoing{target: target{key: "old"}})
+		g.write(&outgoing{key: "old"})
 		wantForwarded("/old/")
 		g.queues.remove("new", q)
 		wantForwarded("1//", "2//")
@@ -60,8 +60,8 @@ func TestGate_DoesNotLengthenRetryDelay(t *testing.T) {
 		g, wantForwarded := testGate(t)
 		g.queues.add("short")
 		long := g.queues.add("long")
-		g.write(&outgoing{target: target{key: "short"}, mainQueue: "main", due: time.Now().Add(time.Second)})
-		g.write(&outgoing{target: target{key: "long"}, mainQueue: "main", due: time.Now().Add(5 * time.Second)})
+		g.write(&outgoing{key: "short", mainQueue: "main", due: time.Now().Add(time.Second)})
+		g.write(&outgoing{key: "long", mainQueue: "main", due: time.Now().Add(5 * time.Second)})
 		wantForwarded()
 		<-time.After(time.Second)
 		wantForwarded("/main/")
@@ -75,7 +75,7 @@ func TestGate_FailsMessagesForSuspectQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, wantForwarded := testGate(t)
 		q, result := g.queues.add("new"), make(chan error, 1)
-		g.write(&outgoing{target: target{key: "new"}, done: func(err error) { result <- err }})
+		g.write(&outgoing{key: "new", done: func(err error) { result <- err }})
 		close(q.suspect)
 		if err := <-result; !errors.Is(err, errRecovering) {
 			t.Errorf("got %v, want %v", err, errRecovering)

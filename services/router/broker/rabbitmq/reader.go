@@ -50,7 +50,7 @@ func (r *republisher) Write(ctx context.Context, all []*driver.Outgoing) error {
 		if err != nil {
 			return err
 		}
-		r.b.moves.write(&outgoing{target: target{key: r.n.queue}, message: p, ctx: ctx, done: func(err error) { results <- err }})
+		r.b.moves.write(&outgoing{key: r.n.queue, message: p, ctx: ctx, done: func(err error) { results <- err }})
 	}
 	if err := r.awaitConfirms(ctx, len(all), results); err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to move messages to %s: %s; they remain in their previous queue, but the broker may still store copies",

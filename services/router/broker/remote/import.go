@@ -16,7 +16,7 @@ func (s *queueStore) Import(i broker.Import) error {
 	if err != nil {
 		return err
 	}
-	x := &pendingPublish{Publish: broker.Publish{Message: i.Message, Queue: q.queue, Done: i.Done}, queues: []*queueState{q}, meta: i.Meta, isImport: true}
+	x := &pendingPublish{Message: i.Message, Queue: q.queue, Done: i.Done, queues: []*queueState{q}, meta: i.Meta, isImport: true}
 	spec := s.resolveSpec(q)
 	x.out = driver.Outgoing{
 		Kind: driver.KindPublish, Target: q.handle, Queue: q.queue, Spec: spec, KeepOrder: spec.FIFO || q.demand.FIFO || i.Segment != 0,

@@ -127,7 +127,7 @@ type row struct {
 
 // list returns a page of the executions in this router's shards.
 func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
-	page := wire.ExecutionsPage{ShardCoverage: wire.ShardCoverage{Total: a.Leases.Total()}}
+	page := wire.ExecutionsPage{Total: a.Leases.Total()}
 	if err := q.Applications.Check(); err != nil {
 		return page, err
 	}

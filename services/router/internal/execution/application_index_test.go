@@ -28,12 +28,12 @@ func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 	shard := &stepCounter{}
 	table := &Table{Shard: shard}
 	add := func(id, application string) *run {
-		r := table.activate(&run{id: id, ExecutionRecord: wire.ExecutionRecord{State: protocol.ExecutionOpen, Application: application}})
+		r := table.activate(&run{id: id, State: protocol.ExecutionOpen, Application: application})
 		table.byApplication.add(r)
 		return r
 	}
 	addEnded := func(id, application string) {
-		table.summaries.add(&run{id: id, ExecutionRecord: wire.ExecutionRecord{State: protocol.ExecutionSucceeded, Application: application}}, wire.Usage{}, new(clock.Tick))
+		table.summaries.add(&run{id: id, State: protocol.ExecutionSucceeded, Application: application}, wire.Usage{}, new(clock.Tick))
 	}
 	for i := range 3 * shardhost.StepSize {
 		add(strconv.Itoa(i), "shop-admin")

@@ -25,7 +25,7 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 		for _, room := range []wire.Usage{{Memory: 60}, {Storage: 60}} {
 			var ss summaries
 			for i, id := range slices.Backward(strings.Fields(c.ended)) {
-				r := &run{id: id, ExecutionRecord: wire.ExecutionRecord{User: id[:len(id)-1], Ended: int64(i)}}
+				r := &run{id: id, User: id[:len(id)-1], Ended: int64(i)}
 				ss.add(r, wire.Usage{Memory: 10, Storage: 10}, new(clock.Tick))
 			}
 			var got []string
@@ -45,7 +45,7 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 
 func TestSummaries_FreeIDOnceAfterItsLastUse(t *testing.T) {
 	var ss summaries
-	r := &run{id: "a", ExecutionRecord: wire.ExecutionRecord{Application: "shop"}}
+	r := &run{id: "a", Application: "shop"}
 	ss.add(r, wire.Usage{}, new(clock.Tick))
 	s := ss.find(r)
 	ss.evict(s)
@@ -111,7 +111,7 @@ func TestSnapshot_HasNewWorkOnlyIfCertain(t *testing.T) {
 		"unblocked in the shard":         {ready: 3, reported: 1, blocked: 1, want: true},
 		"unblocked on the broker":        {ready: 1, reported: 1, want: true},
 	} {
-		route := &routeSnapshot{ExecutionCounts: protocol.ExecutionCounts{Ready: tt.ready}, reported: tt.reported, blocked: tt.blocked}
+		route := &routeSnapshot{Ready: tt.ready, reported: tt.reported, blocked: tt.blocked}
 		c := &snapshot{routes: map[string]*routeSnapshot{"r": route}, doubt: tt.doubt}
 		if got := c.hasNewWork(); got != tt.want {
 			t.Errorf("%s: got %t, want %t", name, got, tt.want)

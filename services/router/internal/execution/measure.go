@@ -34,7 +34,7 @@ func (t *Table) schedule(r *run, size wire.Usage) {
 	if t.isTracked(r) {
 		t.Room.Track(&room.Run{
 			ID: r.id, Started: r.Started, CountsMessages: r.StartDigest != "",
-			Measurement: room.Measurement{User: r.User, Application: r.Application, Size: size, IsOversized: r.isOutOfQuota()},
+			User: r.User, Application: r.Application, Size: size, IsOversized: r.isOutOfQuota(),
 		})
 	}
 }

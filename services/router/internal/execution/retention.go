@@ -93,7 +93,7 @@ func (t *Table) expire(s *summary) {
 	id := s.execution()
 	r := t.active[id]
 	if r == nil { // it was released, so its record has nothing that isClean needs, and decoding that is slow
-		r = &run{id: id, ExecutionRecord: wire.ExecutionRecord{Application: s.key.group.application}}
+		r = &run{id: id, Application: s.key.group.application}
 	}
 	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
 		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s.key})

@@ -60,7 +60,7 @@ func (in *Ingress) resolveQueue(rest string) *route {
 		return &route{err: err}
 	}
 	queue := scope.ScopedName(execution, name)
-	return &route{Route: publish.Route{Queue: queue}, execution: execution, target: in.targetOf(shardmap.Index, queue)}
+	return &route{Queue: queue, execution: execution, target: in.targetOf(shardmap.Index, queue)}
 }
 
 // resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.
@@ -68,7 +68,7 @@ func (in *Ingress) resolveTopic(rest string) *route {
 	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
 		return &route{err: err}
 	}
-	return &route{Route: publish.Route{Topic: rest}, target: in.targetOf(shardmap.TopicIndex, rest)}
+	return &route{Topic: rest, target: in.targetOf(shardmap.TopicIndex, rest)}
 }
 
 // resolveJob validates the names that follow SubjectPublishJob and returns their route.
@@ -93,5 +93,5 @@ func (in *Ingress) resolveNamedQueue(rest string) *route {
 		return &route{err: err}
 	}
 	queue := scope.JobsQueue(rest)
-	return &route{Route: publish.Route{Queue: queue, NamedQueue: rest}, target: in.targetOf(shardmap.Index, queue)}
+	return &route{Queue: queue, NamedQueue: rest, target: in.targetOf(shardmap.Index, queue)}
 }

@@ -18,8 +18,8 @@ func TestCapacity_PrioritiesHoldAcrossFunctions(t *testing.T) {
 	s, w := newRouteShard(t), workers.JobWorker{Worker: &workers.Worker{ID: "w"}}
 	w.Worker.Concurrency.Store(1)
 	for _, id := range []string{"low", "high"} {
-		served := clientwire.ServedFunction{Deliver: "deliver." + id}
-		served.FunctionSpec = clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: id}
+		served := clientwire.ServedFunction{Deliver: "deliver." + id,
+			FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: id}}
 		w.Functions = append(w.Functions, served)
 	}
 	s.Jobs.ApplyDefinition("j", &protocol.QueueOptions{QueueConcurrency: 10, MaxPriority: 1})
@@ -39,9 +39,9 @@ func TestCapacity_PrioritiesHoldAcrossFunctions(t *testing.T) {
 
 // jobWorker returns a worker of an application that serves the function "f".
 func jobWorker(id string, capacity int32) workers.JobWorker {
-	served := clientwire.ServedFunction{Deliver: "deliver.f"}
-	served.Concurrency = int(capacity)
-	served.FunctionSpec = clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}
+	served := clientwire.ServedFunction{Deliver: "deliver.f",
+		Concurrency:  int(capacity),
+		FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}}
 	w := workers.JobWorker{Worker: &workers.Worker{ID: id}, Functions: []clientwire.ServedFunction{served}}
 	w.Worker.Concurrency.Store(capacity)
 	return w

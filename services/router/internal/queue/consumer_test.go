@@ -120,7 +120,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	if p := ResolvePolicy(noOptions.QueueOptions, defaults); !p.FIFO || !p.Serial.Value || p.MaxRetries != 5 {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}
-	explicit := wire.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}}
+	explicit := wire.StoredOptions{Type: protocol.TypeConcurrent, MaxRetries: 3}
 	if p := ResolvePolicy(explicit.QueueOptions, defaults); p.FIFO || p.QueueOptions != defaultPolicy.Merge(explicit.QueueOptions) {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}

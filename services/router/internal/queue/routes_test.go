@@ -127,7 +127,7 @@ func TestRoutes_ServesOnlyPermittedExecutionsOfItsRoute(t *testing.T) {
 func TestRoutes_QueueOptionsOverrideRouteOptions(t *testing.T) {
 	t.Parallel()
 	s := newRouteShard(t)
-	route := wire.StoredOptions{QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO, MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)}
+	route := wire.StoredOptions{Type: protocol.TypeFIFO, MaxRetries: 5, UpdatedAt: time.Unix(1, 0)}
 	w := allExecutions(1, route)
 	s.Queues.Routes.SyncWorker(w)
 	s.Subscribe("own", wire.Subscription{Queue: "/queue/e1/r", Stored: wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 9}, UpdatedAt: time.Unix(2, 0)}})
@@ -154,7 +154,7 @@ func TestRoutes_QueueOptionsOverrideRouteOptions(t *testing.T) {
 // RabbitMQ cannot add priorities to a queue after the first demand has declared it.
 func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 	t.Parallel()
-	priorities := wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxPriority: 5}, UpdatedAt: time.Unix(1, 0)}
+	priorities := wire.StoredOptions{MaxPriority: 5, UpdatedAt: time.Unix(1, 0)}
 	for name, options := range map[string]struct{ route, own wire.StoredOptions }{"route": {route: priorities}, "queue": {own: priorities}} {
 		s := newRouteShard(t)
 		log := demandLog{Remote: s.Queues.Remote}
@@ -168,7 +168,7 @@ func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 	t.Parallel()
 	const day, name = 24 * time.Hour, "/queue/e/r"
-	s, w := newRouteShard(t), allExecutions(1, wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)})
+	s, w := newRouteShard(t), allExecutions(1, wire.StoredOptions{MaxRetries: 5, UpdatedAt: time.Unix(1, 0)})
 	s.Queues.MarkRegistryLoaded()
 	hasOptionsAfter := func(d time.Duration) bool {
 		s.Advance(time.Hour)

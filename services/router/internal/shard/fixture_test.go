@@ -174,7 +174,7 @@ func (f *fixture) subscribe(queueName string) *nats.Subscription {
 	f.t.Helper()
 	deliveries := f.newInbox()
 	f.SyncConsumers(&workers.Worker{ID: "w", Name: "w"}, "", []wire.Subscription{{
-		ID: "s", Worker: "w", Queue: queueName, Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{TimeoutMs: longTimeout.Milliseconds()},
+		ID: "s", Worker: "w", Queue: queueName, Deliver: deliveries.Subject, Concurrency: 1, TimeoutMs: longTimeout.Milliseconds(),
 	}})
 	return deliveries
 }

@@ -210,7 +210,7 @@ func (o *Handle) reserve(to *publish.Route, size int64) bool {
 // memory. A publish that names the missing number as its predecessor is then refused with UNAVAILABLE.
 func (o *Handle) RecordRejection(to *publish.Route, stamp clientwire.PublishStamp, err error) {
 	if o.reserve(to, 0) {
-		o.running.Send(&staging.Publication{Request: publish.Request{Route: to, Stamp: stamp, Rejection: err}})
+		o.running.Send(&staging.Publication{Route: to, Stamp: stamp, Rejection: err})
 	}
 }
 

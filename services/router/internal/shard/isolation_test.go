@@ -131,7 +131,7 @@ func TestControls_TakeStepsOnlyForOwnQueue(t *testing.T) {
 	}
 	for queue, want := range map[string]int{orders: 3, large: 7} {
 		steps = 0
-		_, err := c.Peeker.Peek(ctx, control.PeekStep{PeekRequest: wire.PeekRequest{Queue: queue, Limit: 1}, Brief: true})
+		_, err := c.Peeker.Peek(ctx, control.PeekStep{Queue: queue, Limit: 1, Brief: true})
 		f.must(err)
 		shardtest.Equal(t, "steps of a peek at "+queue, steps, want)
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
 )
@@ -37,7 +36,7 @@ func TestPeek_PagesThroughReplayedBacklogInShortSteps(t *testing.T) {
 	base.Caller = stepCounter{f.Handle, &steps}
 	var got []string
 	pages := 0
-	for step := (control.PeekStep{PeekRequest: wire.PeekRequest{Queue: queue, Limit: 2}, Function: "f0", Brief: true}); pages == 0 || step.After != (control.ReadyCursor{}); pages++ {
+	for step := (control.PeekStep{Queue: queue, Limit: 2, Function: "f0", Brief: true}); pages == 0 || step.After != (control.ReadyCursor{}); pages++ {
 		result, err := peeker.Peek(t.Context(), step)
 		f.must(err)
 		for _, m := range result.Messages {

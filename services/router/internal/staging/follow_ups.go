@@ -160,7 +160,7 @@ func (st *Stager) StoreFollowUp(p *Publication) error {
 // StoreInLedger stages a message that the shard has held back, such as that of a join, in the ledger. It does so whichever
 // broker the queue uses.
 func (st *Stager) StoreInLedger(queueName string, m *message.Message) error {
-	p := &Publication{Request: publish.Request{Message: *m, Route: &publish.Route{Queue: queueName}, Size: int64(m.Size())}}
+	p := &Publication{Message: *m, Route: &publish.Route{Queue: queueName}, Size: int64(m.Size())}
 	q := st.Queues.GetOrCreate(queueName)
 	out := st.prepare(p, q)
 	p.currentStore = st.Stores.Builtin

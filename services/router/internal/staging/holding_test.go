@@ -22,7 +22,7 @@ var flooded = &publish.Route{Queue: "flooded"}
 // submitSized submits a publish whose reply subject is name.
 func (f *fixture) submitSized(to *publish.Route, name string, size int64) {
 	f.stager.Admission.Reserve(size)
-	f.stager.Submit(&Publication{Request: publish.Request{Route: to, Reply: name, Size: size}})
+	f.stager.Submit(&Publication{Route: to, Reply: name, Size: size})
 }
 
 // wantStaged checks the names of all publishes that were passed to the builtin store.
@@ -86,10 +86,10 @@ func TestHolding_KeepsRejectionsInSequence(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
 	expires := f.Clock.Wall/int64(time.Millisecond) + 1000
 	for i, rejection := range []error{nil, nil, errors.New("invalid"), nil} {
-		f.stager.Submit(&Publication{Request: publish.Request{
+		f.stager.Submit(&Publication{
 			Route: flooded, Reply: strconv.Itoa(i + 1), Size: maxStagedBytes, Rejection: rejection,
 			Stamp: clientwire.PublishStamp{Producer: "p", ExpiresMs: expires, Sequence: uint64(i + 1), Previous: uint64(i)},
-		}})
+		})
 	}
 	f.confirm(0)
 	f.confirm(1)
@@ -115,7 +115,7 @@ func TestHolding_RefusesHeldPublishesOnce(t *testing.T) {
 		f := newFixture(t, limits.Limits{})
 		f.submitSized(flooded, "a", maxStagedBytes)
 		f.submitSized(flooded, "b", 1)
-		f.stager.Submit(&Publication{Request: publish.Request{Route: flooded, Reply: "answered", Rejection: errors.New("invalid")}})
+		f.stager.Submit(&Publication{Route: flooded, Reply: "answered", Rejection: errors.New("invalid")})
 		stop(f)
 		f.wantReply(t, want)
 		f.confirm(0)

@@ -86,7 +86,7 @@ func (f *fixture) PublishMsg(m *nats.Msg) error {
 }
 
 func (f *fixture) submit(to publish.Route, dedup string) {
-	f.stager.Submit(&Publication{Request: publish.Request{Route: &to, Reply: "reply", Dedup: dedup, Message: message.Message{Body: []byte(`{"k":1}`)}}})
+	f.stager.Submit(&Publication{Route: &to, Reply: "reply", Dedup: dedup, Message: message.Message{Body: []byte(`{"k":1}`)}})
 }
 
 // wantReply checks that there was one reply since the last call, and that it contains all parts.
@@ -114,7 +114,7 @@ func TestStager_RepliesOnlyWhenStored(t *testing.T) {
 
 func TestReceipts_RecordLatencyOfStoredPublishesWithoutAllocating(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
-	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: "/queue/e/parse"}}, receiptStore: f.Builtin}
+	p := &Publication{Route: &publish.Route{Queue: "/queue/e/parse"}, receiptStore: f.Builtin}
 	const runs = 100
 	shardtest.Equal(t, "allocations", testing.AllocsPerRun(runs-1, func() { // it adds a warm-up run
 		f.stager.Receipts.ack(p, broker.Receipt{}, 0)
@@ -197,7 +197,7 @@ func TestReceipts_ReportWeakerOfBrokerAndMesh(t *testing.T) {
 			f.UseBroker(b)
 			f.Fake.Builtin.Level = c.mesh
 			f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
-			p := &Publication{Request: publish.Request{Route: &c.to, Reply: "reply", Due: c.due}}
+			p := &Publication{Route: &c.to, Reply: "reply", Due: c.due}
 			f.stager.Submit(p)
 			f.stager.OnStored(p, broker.Receipt{})
 			f.wantReply(t, `"durability":"`+c.want)
@@ -232,7 +232,7 @@ func TestStager_ResendInSlotCreatesNoQueue(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
 	slot := ledger.NewSlotKey("", clientwire.PublishSlot{Number: 1})
 	for i, to := range []publish.Route{{Queue: "q"}, {Queue: "other"}, {Topic: "unobserved"}} {
-		f.stager.Submit(&Publication{Request: publish.Request{Route: &to, Reply: "reply", Slot: slot}})
+		f.stager.Submit(&Publication{Route: &to, Reply: "reply", Slot: slot})
 		f.stager.OnStored(f.Builtin.Published[i].Tag, broker.Receipt{Seq: 7, Duplicate: i > 0})
 		f.wantReply(t, `"seq":7`, `"durability":"fsync"`)
 	}
@@ -242,9 +242,9 @@ func TestStager_ResendInSlotCreatesNoQueue(t *testing.T) {
 func TestStager_RefusesJobWithOutdatedGroup(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
 	f.Jobs.ApplyDefinition("q", &protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "new"})
-	f.stager.Submit(&Publication{Request: publish.Request{
+	f.stager.Submit(&Publication{
 		Route: &publish.Route{Queue: "/jobs/q"}, Reply: "reply", Definition: &protocol.QueueOptions{GroupField: "old"},
-	}})
+	})
 	f.wantReply(t, "ordering is being changed")
 }
 
@@ -253,7 +253,7 @@ func TestSubmit_BuiltinQueueNeverCallsRemote(t *testing.T) {
 	q := f.Queues.GetOrCreate("q")
 	f.UseBroker(shardtest.NewBroker("b")) // for other queues
 	f.Queues.Remote = nil
-	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: q.Name}}}
+	p := &Publication{Route: &publish.Route{Queue: q.Name}}
 	f.stager.Submit(p)
 	shardtest.Equal(t, "stored publishes", len(f.Builtin.Published), 1)
 	f.stager.OnStored(p, broker.Receipt{})
@@ -261,7 +261,7 @@ func TestSubmit_BuiltinQueueNeverCallsRemote(t *testing.T) {
 
 // scheduledTo returns a publish to the named queue that is due in an hour.
 func (f *fixture) scheduledTo(name string) *Publication {
-	return &Publication{Request: publish.Request{Route: &publish.Route{Queue: name}, Due: f.Clock.Wall + int64(time.Hour)}}
+	return &Publication{Route: &publish.Route{Queue: name}, Due: f.Clock.Wall + int64(time.Hour)}
 }
 
 func TestCheckFollowUp_RefusesFirstScheduledMessageOfRemoteFIFORoute(t *testing.T) {
@@ -284,7 +284,7 @@ func TestCheckFollowUp_DoesNotScheduleForQueueDelay(t *testing.T) {
 	sub := shardtest.FIFO("/queue/e/r", "")
 	sub.Stored.DelayMs.Value = 1000
 	f.Subscribe("w", sub)
-	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: sub.Queue}}}
+	p := &Publication{Route: &publish.Route{Queue: sub.Queue}}
 	_, err := f.stager.CheckFollowUp(p)
 	shardtest.Equal(t, "error", err, nil)
 	shardtest.Equal(t, "due time after the check", p.Due, 0)

@@ -16,10 +16,10 @@ func (f *fixture) submitKeyed(id byte) *Publication {
 		f.stager.Keys = &UniqueKeys{Backlog: new(queue.Backlog)}
 		f.stager.Keys.Open()
 	}
-	p := &Publication{Request: publish.Request{
+	p := &Publication{
 		Route: &publish.Route{Queue: "/queue/e/r"}, Reply: "reply", Message: message.Message{ID: protocol.MessageID{id}},
 		Unique: &publish.Unique{Key: message.UniqueKey{Key: "k"}},
-	}}
+	}
 	f.stager.Submit(p)
 	return p
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 type workerState int
@@ -84,7 +83,7 @@ func (f *fakeFleet) fail(n int, state workerState) {
 }
 
 func (f *fakeFleet) keepalive(i int, reconnects uint64) {
-	f.view.Presence.handleKeepalive(liveness.Keepalive{Worker: strconv.Itoa(i), Keepalive: clientwire.Keepalive{Reconnects: reconnects}})
+	f.view.Presence.handleKeepalive(liveness.Keepalive{Worker: strconv.Itoa(i), Reconnects: reconnects})
 }
 
 // runUntilLost returns the seconds until the first worker is lost, or 0 if it survives the given number of checks.

@@ -27,7 +27,7 @@ func Adapter(link *Link) driver.Adapter {
 	return driver.Adapter{Name: "memory", Capabilities: Capabilities, New: func(c driver.Config) (driver.Driver, error) {
 		d := &memoryDriver{link: link}
 		d.DeadLetters.Open = func(name string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
-			return &reader{handle: handle{d: d, name: name}, connection: d.link.connection()}, nil
+			return &reader{d: d, name: name, connection: d.link.connection()}, nil
 		}
 		err := d.Init(c, "memory://")
 		return d, err

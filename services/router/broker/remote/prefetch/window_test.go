@@ -16,7 +16,7 @@ type flow struct {
 	changes []int
 }
 
-func newFlow(b *Budget) *flow { return &flow{Window: Window{Budget: b}} }
+func newFlow(b *Budget) *flow { return &flow{Budget: b} }
 
 // run simulates one Period for each of the rates.
 func (f *flow) run(size int, rates ...int) {

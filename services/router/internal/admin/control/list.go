@@ -70,7 +70,7 @@ func (c *Coordinator) checkList(r *wire.MessagesRequest) (err error) {
 }
 
 func (c *Coordinator) listReady(ctx context.Context, r *wire.MessagesRequest) (page wire.MessagesPage, err error) {
-	step := PeekStep{PeekRequest: wire.PeekRequest{Queue: r.Queue, Limit: r.Limit}, Function: r.Function, Brief: !r.Payloads}
+	step := PeekStep{Queue: r.Queue, Limit: r.Limit, Function: r.Function, Brief: !r.Payloads}
 	if err := decodeCursor(r.After, &step.After); err != nil {
 		return page, err
 	}
@@ -139,8 +139,8 @@ func (c *Coordinator) listDelayed(ctx context.Context, r *wire.MessagesRequest) 
 	}
 	for _, m := range found.Messages {
 		page.Messages = append(page.Messages, wire.ListedMessage{
-			ReadyMessage: wire.ReadyMessage{MessageID: m.MessageID, Function: m.Function, Attempt: m.Attempt, Generation: m.Generation, PublishedAt: m.PublishedAt, SizeBytes: m.SizeBytes},
-			Queue:        m.Queue, State: wire.StateDelayed, Due: m.Due, Error: message.Truncate(m.Error, maxListedError), LastFailure: m.LastFailure,
+			MessageID: m.MessageID, Function: m.Function, Attempt: m.Attempt, Generation: m.Generation, PublishedAt: m.PublishedAt, SizeBytes: m.SizeBytes,
+			Queue: m.Queue, State: wire.StateDelayed, Due: m.Due, Error: message.Truncate(m.Error, maxListedError), LastFailure: m.LastFailure,
 		})
 	}
 	return page, err
@@ -158,9 +158,7 @@ func (c *Coordinator) listDead(ctx context.Context, r *wire.MessagesRequest) (pa
 	page.Next, page.Incomplete = found.Next, found.UnavailableBrokers
 	for _, l := range found.DeadLetters {
 		page.Messages = append(page.Messages, wire.ListedMessage{
-			ReadyMessage: wire.ReadyMessage{
-				MessageID: l.MessageID, Function: l.Function, Attempt: l.Attempts, Generation: l.Generation, PublishedAt: l.PublishedAt, SizeBytes: l.SizeBytes, Priority: l.Priority,
-			},
+			MessageID: l.MessageID, Function: l.Function, Attempt: l.Attempts, Generation: l.Generation, PublishedAt: l.PublishedAt, SizeBytes: l.SizeBytes, Priority: l.Priority,
 			Queue: l.Queue, State: wire.StateDead, Reason: l.Reason, Error: message.Truncate(l.Error, maxListedError), LastFailure: l.LastFailure,
 		})
 	}

@@ -77,8 +77,8 @@ func TestListQueues_ReportsOldestReadyMessage(t *testing.T) {
 	})
 	t.Run("behind a higher priority", func(t *testing.T) {
 		f := shardtest.New(t)
-		options := wire.StoredOptions{UpdatedAt: time.Unix(1, 0)}
-		options.MaxPriority = 9
+		options := wire.StoredOptions{UpdatedAt: time.Unix(1, 0),
+			MaxPriority: 9}
 		f.Subscribe("w", wire.Subscription{Queue: "q", Stored: options})
 		f.Enqueue("q", 0, "low")
 		f.Advance(time.Minute)
@@ -160,7 +160,7 @@ func TestValidate_AppliesBrokerCapabilities(t *testing.T) {
 	f, b := shardtest.New(t), shardtest.NewBroker("b")
 	b.Config.Capabilities.FIFO, b.Config.Capabilities.Retries = false, false
 	f.UseBroker(b)
-	sub := wire.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: protocol.TypeFIFO}}
+	sub := wire.Subscription{Queue: "q", Type: protocol.TypeFIFO}
 	_, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 	shardtest.Equal(t, "error", protocol.CodeOf(err), protocol.CodeUnsupported)
 	reply, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}, Effective: true})
@@ -191,7 +191,7 @@ func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 			f.UseBroker(b)
 			q := f.Queues.GetOrCreate("q")
 			if c.enabled {
-				q.Policy = &queue.Policy{QueueOptions: protocol.QueueOptions{MaxPriority: 9}}
+				q.Policy = &queue.Policy{MaxPriority: 9}
 			}
 			b.Store.Declared["q"] = c.declared
 			for range c.backlog {
@@ -200,7 +200,7 @@ func TestValidate_ChecksPrioritiesOfExistingQueue(t *testing.T) {
 			for range c.writtenOff {
 				f.Queues.Count(q, ledger.WrittenOff)
 			}
-			sub := wire.Subscription{Queue: "q", QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 9}}
+			sub := wire.Subscription{Queue: "q", Type: c.kind, MaxPriority: 9}
 			reply, err := newInspector(f).Validate(wire.ValidateRequest{Subscriptions: []wire.Subscription{sub}})
 			shardtest.Equal(t, "error", protocol.CodeOf(err), c.code)
 			shardtest.Equal(t, "warnings", len(reply.Warnings), c.warnings)

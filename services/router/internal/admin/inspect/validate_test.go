@@ -106,7 +106,7 @@ func TestValidate_WarnsOfExistingQueuesInAllExecutions(t *testing.T) {
 		f.UseBroker(b)
 		b.Store.Declared["/queue/a/r"], b.Store.Declared["/queue/b/r"] = true, true
 		f.Ledger.Count("/queue/a/r", ledger.Published, c.backlog)
-		warnings, code := validate(f, wire.Subscription{Queue: "/queue/*/" + c.route, QueueOptions: protocol.QueueOptions{Type: c.kind, MaxPriority: 5}})
+		warnings, code := validate(f, wire.Subscription{Queue: "/queue/*/" + c.route, Type: c.kind, MaxPriority: 5})
 		shardtest.Equal(t, name+": warnings", strings.Count(warnings, "applies only among"), c.want)
 		shardtest.Equal(t, name+": code", code, "")
 	}

@@ -75,7 +75,7 @@ func (f *fixture) remote(sub wire.Subscription) *shardtest.Store {
 	f.UseBroker(f.broker)
 	sub.Queue = "q"
 	f.Subscribe("w", sub)
-	f.sample = brokerpool.DepthSample{Depth: driver.Depth{Ready: 5, Active: 1}, PolledAt: f.Clock.Now}
+	f.sample = brokerpool.DepthSample{Ready: 5, Active: 1, PolledAt: f.Clock.Now}
 	f.broker.Store.Declared["q"], f.broker.Store.Traffic.Prefetch = true, 10
 	return f.broker.Store
 }

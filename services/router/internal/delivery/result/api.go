@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -88,7 +87,7 @@ func (a *API) parse(ctx context.Context, handle string) (Request, error) {
 		return Request{}, err
 	}
 	kind, restricted := access.RestrictionOf(name)
-	return Request{FindRequest: shardhost.FindRequest{Queue: name, MessageID: id}}, a.Users.CheckName(ctx, mesh.UserOf(ctx), kind, restricted)
+	return Request{Queue: name, MessageID: id}, a.Users.CheckName(ctx, mesh.UserOf(ctx), kind, restricted)
 }
 
 // send passes q to the owner of its queue, and waits while there is none.

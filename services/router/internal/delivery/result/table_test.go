@@ -73,7 +73,7 @@ func (f *fixture) commit() {
 
 func (f *fixture) define(name string, ttl time.Duration, maxBytes int64) *queue.Queue {
 	q := f.Queues.GetOrCreate("/queue/e/" + name)
-	q.Policy = &queue.Policy{QueueOptions: protocol.QueueOptions{ResultTTLMs: ttl.Milliseconds(), ResultMaxBytes: maxBytes}}
+	q.Policy = &queue.Policy{ResultTTLMs: ttl.Milliseconds(), ResultMaxBytes: maxBytes}
 	return q
 }
 

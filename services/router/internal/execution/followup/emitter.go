@@ -128,7 +128,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	if b.isDropped = b.addsEntries() && !b.isStaged && em.waiting.isFull(b.User); b.isDropped {
 		b.messages, b.Result, b.joinResult = nil, nil, nil
 		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
-			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
+			b.messages = append(b.messages, &staging.Publication{Route: &publish.Route{Queue: name}})
 		}
 	} else {
 		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result)) + b.ResultBytes
@@ -149,14 +149,14 @@ func (em *Emitter) recycle(b *batch) {
 	}
 	clear(b.Targets)
 	clear(b.messages)
-	*b = batch{FollowUps: staging.FollowUps{Targets: b.Targets}, messages: b.messages[:0]}
+	*b = batch{Targets: b.Targets, messages: b.messages[:0]}
 	em.spare = b
 }
 
 func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	b := em.spare
 	if em.spare = nil; b == nil {
-		b = &batch{FollowUps: staging.FollowUps{Targets: map[string]int64{}}}
+		b = &batch{Targets: map[string]int64{}}
 	}
 	b.Ack, b.Parent = a, a.Entry
 	publisher, owner := em.assignUser(b)

@@ -71,7 +71,7 @@ func (f *fixture) queue(id string) *queue.Queue {
 func (f *fixture) add(application string, class Class, size float64) string {
 	id := strconv.Itoa(len(f.s.order))
 	f.runs[id] = &Measurement{Application: application, Class: class, Size: memory(size), HasBegun: true}
-	f.s.Track(&Run{ID: id, Started: int64(len(f.s.order)) + 1, Measurement: Measurement{Application: application}})
+	f.s.Track(&Run{ID: id, Started: int64(len(f.s.order)) + 1, Application: application})
 	f.s.Stored(f.queue(id), Change{Records: wire.Usage{Memory: 1}})
 	f.s.Acknowledged(f.queue(id))
 	return id
@@ -284,7 +284,7 @@ func TestScheduler_AcceptsManyShortRunsBetweenSurveys(t *testing.T) {
 	for i := range 100 {
 		id := "short" + strconv.Itoa(i)
 		shardtest.Equal(t, "refusal of "+id, f.s.CheckStart("", ""), nil)
-		f.s.Track(&Run{ID: id, Measurement: Measurement{Size: memory(1)}})
+		f.s.Track(&Run{ID: id, Size: memory(1)})
 		f.s.Acknowledged(f.queue(id))
 		f.s.Forget(id)
 	}

@@ -270,7 +270,7 @@ func (t *Triage) Search(ctx context.Context, q wire.DLQSearchRequest) (triage.Pa
 		return triage.Page{}, err
 	}
 	p := &searchPage{scan: s, limit: max(q.Limit, 1), full: q.Full}
-	page := triage.Page{DLQSearchPage: wire.DLQSearchPage{DeadLetters: []protocol.DeadLetter{}}}
+	page := triage.Page{DeadLetters: []protocol.DeadLetter{}}
 	if q.Unordered {
 		page.Next, err = p.readInTurn(ctx)
 	} else if err = p.readMerged(ctx); p.end != nil {

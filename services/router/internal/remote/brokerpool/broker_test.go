@@ -80,10 +80,10 @@ func TestDepthCache_SlowQueuesDoNotStarveHealthyQueue(t *testing.T) {
 		const slow = 3 * shardenv.MaxConcurrentQueries
 		var cache DepthCache
 		b, now := &Broker{Remote: slowQueues{queries: new(atomic.Int64)}}, clock.New()
-		targets := []DepthTarget{{Queue: Queue{Broker: b, QueueName: "healthy"}}}
+		targets := []DepthTarget{{Broker: b, QueueName: "healthy"}}
 		cache.Refresh(t.Context(), now, targets)
 		for i := range slow {
-			targets = slices.Insert(targets, 0, DepthTarget{Queue: Queue{Broker: b, QueueName: "slow" + strconv.Itoa(i)}})
+			targets = slices.Insert(targets, 0, DepthTarget{Broker: b, QueueName: "slow" + strconv.Itoa(i)})
 		}
 		var second int64
 		for round := range 4 {

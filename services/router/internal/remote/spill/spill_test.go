@@ -173,7 +173,7 @@ func (f *fixture) serve(functions ...string) (name string) {
 	w := workers.JobWorker{Worker: &workers.Worker{ID: "w"}, Namespace: protocol.DefaultNamespace}
 	for _, id := range functions {
 		spec := clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: id}
-		w.Functions = append(w.Functions, clientwire.ServedFunction{DeclaredFunction: clientwire.DeclaredFunction{FunctionSpec: spec, Concurrency: 1}, Deliver: "d." + id})
+		w.Functions = append(w.Functions, clientwire.ServedFunction{FunctionSpec: spec, Concurrency: 1, Deliver: "d." + id})
 	}
 	f.Jobs.SyncWorker(w)
 	return scope.JobsQueue("jobs")

@@ -118,7 +118,7 @@ func (f *Fixture) RunPosted() {
 // assigns all queues to the broker whose id is adapter.
 func (f *Fixture) Placement(adapter string, brokers ...*Broker) *brokerpool.Placement {
 	f.placements++
-	p := &brokerpool.Placement{Placement: wire.Placement{Adapter: adapter}, Sequence: f.placements}
+	p := &brokerpool.Placement{Adapter: adapter, Sequence: f.placements}
 	for _, b := range brokers {
 		p.Brokers = append(p.Brokers, wire.PlacedBroker{ID: b.pooled.ID, Name: b.pooled.ID, State: wire.BrokerActive})
 		p.Connected = append(p.Connected, b.pooled)
