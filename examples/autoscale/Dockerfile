@@ -1,4 +1,4 @@
-FROM python:3.12-slim
+FROM python:3.15-slim
 COPY sdk/python /sdk
 RUN pip install --no-cache-dir /sdk
 WORKDIR /app

@@ -32,7 +32,7 @@ def batches(upload: str) -> list[list[Row]]:
     try:
         reader = csv.DictReader(io.StringIO(stored["content"].decode("utf-8-sig"), newline=""), restval="")
         rows = [Row(upload, number, row["name"], row["email"]) for number, row in enumerate(reader)]
-    except (UnicodeDecodeError, KeyError, csv.Error):
+    except UnicodeDecodeError, KeyError, csv.Error:
         raise waybill.Reject("invalid file: upload UTF-8 CSV with the columns name and email") from None
     return [rows[start : start + BATCH_ROWS] for start in range(0, len(rows), BATCH_ROWS)]
 

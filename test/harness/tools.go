@@ -8,62 +8,28 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
-// Python returns the interpreter of a virtual environment with the given packages (NAME==VERSION).
-// The environment is created once, in the user's cache directory. The test fails if it cannot be
-// created.
-func Python(t testing.TB, packages ...string) string {
-	t.Helper()
-	return virtualEnvironment(t, "python3", packages)
-}
-
-// Python312 is like Python, but uses Python 3.12 or later. If PATH has none, micromamba or else uv installs it.
-func Python312(t testing.TB, packages ...string) string {
-	t.Helper()
-	for _, name := range []string{"python3", "python3.12", "python3.13", "python3.14"} {
-		if exec.Command(name, "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 12))").Run() == nil {
-			return virtualEnvironment(t, name, packages)
-		}
-	}
-	dir := installed(t, "interpreter", []string{"python=3.12"}, func(dir string) error {
-		if _, err := exec.LookPath("micromamba"); err != nil {
-			return runAll(exec.Command("uv", "venv", "--python", "3.12", dir))
-		}
-		return runAll(exec.Command("micromamba", "create", "--yes", "--quiet", "--prefix", dir, "--channel", "conda-forge", "python=3.12"))
-	})
-	return virtualEnvironment(t, filepath.Join(dir, "bin", "python3.12"), packages)
-}
-
-func virtualEnvironment(t testing.TB, interpreter string, packages []string) string {
-	t.Helper()
-	dir := installed(t, "python", packages, func(dir string) error {
-		if exec.Command(interpreter, "-c", "import ensurepip, venv").Run() != nil {
-			if err := aptInstall("python3", "python3-venv"); err != nil {
-				return err
-			}
-		}
-		return runAll(
-			exec.Command(interpreter, "-m", "venv", dir),
-			exec.Command(filepath.Join(dir, "bin", "python"), slices.Concat([]string{"-m", "pip", "install", "--quiet", "--disable-pip-version-check"}, packages)...),
-		)
-	})
-	return filepath.Join(dir, "bin", "python")
-}
+// minNodeVersion is the major version that sdk/typescript/package.json requires.
+const minNodeVersion = 26
 
 // NodeModules returns a directory whose node_modules contains the given packages (NAME@VERSION) and
 // their dependencies. Install scripts are not run. The directory is created once, in the user's
-// cache directory.
+// cache directory. The test fails if Node.js is missing or too old.
 func NodeModules(t testing.TB, packages ...string) string {
 	t.Helper()
+	version, err := exec.CommandContext(t.Context(), "node", "--version").Output()
+	major, _, _ := strings.Cut(strings.TrimPrefix(string(version), "v"), ".")
+	number, _ := strconv.Atoi(major)
+	if number < minNodeVersion {
+		t.Fatalf("this test needs Node.js %d or later with npm in PATH; `node --version` returned %q and the error %v", minNodeVersion, version, err)
+	}
 	return installed(t, "node", packages, func(dir string) error {
-		if err := installMissingCommands(map[string]string{"node": "nodejs", "npm": "npm"}); err != nil {
-			return err
-		}
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}
@@ -94,20 +60,6 @@ func installed(t testing.TB, kind string, packages []string, fill func(dir strin
 		t.Fatalf("failed to install %s with %s, which this test needs: %v", kind, strings.Join(packages, ", "), err)
 	}
 	return dir
-}
-
-// installMissingCommands installs the package of each command that is not in PATH.
-func installMissingCommands(packageOf map[string]string) error {
-	var missing []string
-	for command, name := range packageOf {
-		if _, err := exec.LookPath(command); err != nil {
-			missing = append(missing, name)
-		}
-	}
-	if len(missing) == 0 {
-		return nil
-	}
-	return aptInstall(missing...)
 }
 
 // aptInstall installs Debian packages.

@@ -10,10 +10,10 @@ import os
 import pickle
 import unittest
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from unittest import mock
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -22,18 +22,16 @@ import hypothesis
 import pydantic
 from hypothesis import strategies as st
 from pydantic import AfterValidator, BaseModel, Field
-from typing_extensions import TypedDict
 
 import waybill
 from waybill import testing
 from waybill._application import _pydantic
 from waybill._wire._errors import Incompatible
 
-NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
-T = TypeVar("T")
+NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     item: T
 
 
@@ -106,7 +104,7 @@ class Account(BaseModel):
 
 class Tree(BaseModel):
     stamp: tuple[datetime, UUID, bytes]
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
     @pydantic.model_validator(mode="before")
     @classmethod

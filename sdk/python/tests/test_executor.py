@@ -2,7 +2,6 @@
 
 import asyncio
 import contextvars
-import sys
 import unittest
 
 from waybill import Delivery
@@ -38,7 +37,7 @@ class BurstTest(unittest.IsolatedAsyncioTestCase):
         async def handle(delivery):
             return asyncio.current_task()
 
-        self.assertEqual(len(set(await self.run_burst(handle))), 1 if sys.version_info >= (3, 11) else 3)
+        self.assertEqual(len(set(await self.run_burst(handle))), 1)
 
     async def test_suspended_handlers_start_in_order_in_separate_tasks(self):
         started, last_started = [], asyncio.Event()

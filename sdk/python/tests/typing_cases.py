@@ -1,8 +1,6 @@
 """Checked only by mypy, which reports an ignore comment whose error does not occur."""
 
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 import waybill
 import waybill.testing
@@ -31,6 +29,12 @@ async def jobs_and_stages_keep_their_signatures(app: waybill.App) -> None:
     assert_type(waybill.testing.call(fetch, "u").result, bytes)
     add.enqueue("1")  # type: ignore[arg-type]
     fetch.emit(uri="u")  # type: ignore[call-arg]
+
+
+def results_are_covariant(
+    values: tuple[waybill.Handle[int], waybill.Run[int], waybill.Results[int], waybill.BoundStage[int]],
+) -> tuple[waybill.Handle[object], waybill.Run[object], waybill.Results[object], waybill.BoundStage[object]]:
+    return values
 
 
 async def producers_omit_the_result_of_a_hook(app: waybill.App) -> None:

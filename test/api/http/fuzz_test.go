@@ -50,10 +50,8 @@ func fuzzGateway(t *testing.T, m *harness.Mesh, names map[string]string, args ..
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Use one worker. Schemathesis threads parse Python source, and Python 3.11 can crash when two
-	// do so concurrently (SystemError: AST constructor recursion depth mismatch).
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-m", "schemathesis.cli", "run", m.HTTP + "/openapi.json",
-		"--no-color", "--workers", "1", "--request-timeout", "60", "--continue-on-failure", "--warnings", "off"}, args...)...)
+		"--no-color", "--request-timeout", "60", "--continue-on-failure", "--warnings", "off"}, args...)...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "WAYBILL_CODES="+string(codes))
 	out, err := cmd.CombinedOutput()

@@ -258,7 +258,7 @@ func (d *deployment) checkMessages() {
 }
 
 // appPackages are the optional dependencies of the Python SDK that the applications of testdata/apps use.
-var appPackages = []string{"boto3==1.45.11"}
+var appPackages = []string{"boto3==1.45.14"}
 
 // appProducer returns the command that runs an application of testdata/apps as a program. For Go, see TestMain.
 func appProducer(t *testing.T, language, name string) *exec.Cmd {

@@ -17,22 +17,22 @@ import (
 
 // pythonHosts are the frameworks, servers and tools of sdk/python/tests/integration.
 var pythonHosts = []string{
-	"django==6.1.4", "django-stubs==6.1.4", "psycopg[binary]==3.3.11", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.58.0",
-	"httpx==0.29.0", "pytest-django==4.14.0", "pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0", "watchfiles==1.3.0",
+	"django==6.1.4", "django-stubs==6.1.4", "psycopg[binary]==3.3.11", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.59.1",
+	"httpx==0.29.0", "pytest-django==4.14.0", "pytest==9.2.0", "mypy==2.5.0", "flit_core==4.2.0", "watchfiles==1.3.0",
 	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "flask==3.1.3",
 }
 
 // crawlerPackages are those of examples/ingest and its test.
 var crawlerPackages = []string{
-	"boto3==1.45.11", "huggingface_hub==2.9.0", "numpy==2.6.0", "onnxruntime==1.32.0", "tokenizers==1.0.1",
-	"pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0",
+	"boto3==1.45.14", "huggingface_hub==2.9.0", "numpy==2.6.0", "onnxruntime==1.32.0", "tokenizers==1.0.1",
+	"pytest==9.2.0", "mypy==2.5.0", "flit_core==4.2.0",
 }
 
 // installPythonSDK returns a function that runs a Python module in sdk/python. The module sees only the SDK that was
 // installed from its wheel, with its command and its pytest plugin.
 func installPythonSDK(t *testing.T, packages []string, variables ...string) func(t *testing.T, args ...string) {
 	t.Helper()
-	python, dir := harness.Python312(t, slices.Concat(harness.PythonSDKDependencies, packages)...), t.TempDir()
+	python, dir := harness.Python(t, slices.Concat(harness.PythonSDKDependencies, packages)...), t.TempDir()
 	site, cache := filepath.Join(dir, "site"), filepath.Join(filepath.Dir(python), "..", "cache")
 	env := append(slices.Concat(os.Environ(), variables), "PYTHONPATH="+site, "PATH="+filepath.Join(site, "bin")+":"+os.Getenv("PATH"),
 		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "WAYBILL_PROGRAM="+harness.Binary(t),
@@ -57,9 +57,9 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 		"PGHOST="+host, "PGPORT="+port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD="+harness.PostgresPassword)
 
 	t.Run("types", func(t *testing.T) {
-		run(t, "mypy", "--python-version=3.12", "tests/typing_cases.py", repo.Path("examples/tutorial/python/wordcount.py"))
-		run(t, "mypy", "--python-version=3.12", "src/waybill")
-		run(t, "mypy", "--python-version=3.12", repo.Path("examples/import"))
+		run(t, "mypy", "tests/typing_cases.py", repo.Path("examples/tutorial/python/wordcount.py"))
+		run(t, "mypy", "src/waybill")
+		run(t, "mypy", repo.Path("examples/import"))
 	})
 	for _, name := range []string{"app", "runs", "worker", "handlers", "hosts", "django", "shop", "import"} {
 		t.Run(name, func(t *testing.T) {
@@ -72,6 +72,6 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 func TestPython_CrawlsAndEmbedsSite(t *testing.T) {
 	t.Parallel()
 	run := installPythonSDK(t, crawlerPackages, append(seaweed.Start(t).Env(), "INGEST_BLOBS=s3://"+seaweed.Bucket+"/ingest")...)
-	run(t, "mypy", "--python-version=3.12", repo.Path("examples/ingest"))
+	run(t, "mypy", repo.Path("examples/ingest"))
 	run(t, "pytest", "tests/integration/test_ingest.py")
 }

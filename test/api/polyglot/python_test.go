@@ -79,7 +79,15 @@ func TestPython_PassesFormatterAndLinter(t *testing.T) {
 
 func TestPython_PassesUnitTests(t *testing.T) {
 	t.Parallel()
-	runToEnd(t, harness.PythonSDK(t, "-m", "unittest", "discover", repo.Path("sdk/python/tests")))
+	args := []string{"-m", "unittest", "discover", repo.Path("sdk/python/tests")}
+	t.Run("oldest", func(t *testing.T) {
+		t.Parallel()
+		runToEnd(t, harness.PythonSDK(t, args...))
+	})
+	t.Run("latest", func(t *testing.T) {
+		t.Parallel()
+		runToEnd(t, harness.LatestPythonSDK(t, args...))
+	})
 }
 
 // A handler that is not a coroutine function must not fail after it has run, which would run it again.
@@ -145,12 +153,14 @@ func TestPython_RevokedKeyEndsClient(t *testing.T) {
 	d.shutDown()
 }
 
-// pythonWheels returns a cache directory with the wheels that installing the SDK needs.
-func pythonWheels(t *testing.T) string {
+// pythonUserEnv returns the variables of a shell whose python3 is the latest release, and whose pip installs the SDK's
+// dependencies from a cache directory.
+func pythonUserEnv(t *testing.T) []string {
 	t.Helper()
-	packages := slices.Concat(harness.PythonSDKDependencies, []string{"flit_core==3.12.0"})
-	download := harness.PythonSDK(t, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check")
-	dir, err := toolcache.Install("wheels", packages, func(dir string) error {
+	packages := slices.Concat(harness.PythonSDKDependencies, []string{"flit_core==4.2.0"})
+	python := harness.PythonOfVersion(t, harness.LatestPython)
+	download := exec.CommandContext(t.Context(), python, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check")
+	dir, err := toolcache.Install("wheels"+harness.LatestPython, packages, func(dir string) error {
 		download.Args = slices.Concat(download.Args, []string{"--wheel-dir", dir}, packages)
 		if out, err := download.CombinedOutput(); err != nil {
 			return fmt.Errorf("%w\n%s", err, out)
@@ -160,7 +170,7 @@ func pythonWheels(t *testing.T) string {
 	if err != nil {
 		t.Fatalf("failed to download %s: %v", strings.Join(packages, ", "), err)
 	}
-	return dir
+	return []string{"PATH=" + filepath.Dir(python) + ":" + os.Getenv("PATH"), "PIP_NO_INDEX=1", "PIP_FIND_LINKS=" + dir, "PIP_COMPILE=0"}
 }
 
 func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
@@ -168,14 +178,14 @@ func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
 	program, commands := pythonQuickStart(t)
 	install, start, enqueue := commands[0], commands[1], commands[2]
 	clone := repo.Root()
-	project, wheels := t.TempDir(), pythonWheels(t)
+	project, env := t.TempDir(), pythonUserEnv(t)
 	if err := os.WriteFile(filepath.Join(project, "quickstart.py"), []byte(program), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	shell := func(script string) *exec.Cmd {
 		cmd := exec.Command("sh", "-ec", script)
 		cmd.Dir = project
-		cmd.Env = append(os.Environ(), "WAYBILL="+clone, "PIP_NO_INDEX=1", "PIP_FIND_LINKS="+wheels, "PIP_COMPILE=0", "PYTHONUNBUFFERED=1")
+		cmd.Env = append(slices.Concat(os.Environ(), env), "WAYBILL="+clone, "PYTHONUNBUFFERED=1")
 		return cmd
 	}
 	runToEnd(t, shell(install))

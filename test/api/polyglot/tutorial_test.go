@@ -84,8 +84,7 @@ func startTerminal(t *testing.T) *terminal {
 			t.Fatal(err)
 		}
 	}
-	cmd := clone.shell("exec bash", "WAYBILL_LISTEN=127.0.0.1:0", "WAYBILL_HTTP=127.0.0.1:0",
-		"PIP_NO_INDEX=1", "PIP_FIND_LINKS="+pythonWheels(t), "PIP_COMPILE=0")
+	cmd := clone.shell("exec bash", append(pythonUserEnv(t), "WAYBILL_LISTEN=127.0.0.1:0", "WAYBILL_HTTP=127.0.0.1:0")...)
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

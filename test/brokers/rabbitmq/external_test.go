@@ -24,7 +24,7 @@ import (
 func (p *fixture) pikaMessages() {
 	deliveries := p.work("pika", "r", client.Backoff(10*time.Millisecond))
 	p.awaitDepth("queue:pika:r", 0)
-	cmd := exec.CommandContext(p.Context(), harness.Python(p, "pika==1.3.2"), "testdata/producer.py", p.amqp, "queue:pika:r")
+	cmd := exec.CommandContext(p.Context(), harness.Python(p, "pika==1.5.2"), "testdata/producer.py", p.amqp, "queue:pika:r")
 	cmd.Stderr = p.Output()
 	out, err := cmd.Output()
 	if err != nil {

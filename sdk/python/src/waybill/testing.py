@@ -1,7 +1,5 @@
 """Tools for testing an application: a temporary mesh, and a way to call a handler without one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -15,9 +13,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Generic, ParamSpec, TypeVar
-
-from typing_extensions import Self, Unpack
+from typing import Any, Self, Unpack
 
 from waybill._application import _app, _setup
 from waybill._application._app import App
@@ -35,8 +31,6 @@ from waybill._worker import _groups, _logging
 
 __all__ = ["Mesh", "Recording", "call", "call_async", "override_setup"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _START_TIMEOUT = 120
 _POLL_INTERVAL = 0.02
@@ -109,7 +103,7 @@ def _disconnect_apps() -> None:
 
 
 @dataclasses.dataclass
-class Recording(Generic[R]):
+class Recording[R]:
     """What a handler has done."""
 
     result: R
@@ -166,7 +160,7 @@ class _RecordingDelivery(Delivery):
         return self.recording
 
 
-def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
+def call[**P, R](handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Run a job or stage once without a mesh, through its codec and middleware. Its exception passes through.
 
     A stage runs in the execution `test`. An `async def` handler gets a new event loop. A `def` set-up hook runs once
@@ -181,7 +175,7 @@ def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> 
     return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))
 
 
-async def call_async(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
+async def call_async[**P, R](handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Like `call`, but an `async def` handler runs on the current event loop."""
     if pending := _setup.begin(handler._hook):
         await pending

@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from concurrent.futures import Future
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from unittest import mock
 
@@ -34,7 +34,7 @@ class Order:
     scan: bytes
 
 
-ORDER = Order(2**53 + 1, datetime(2030, 1, 1, tzinfo=timezone.utc), b"\xff")
+ORDER = Order(2**53 + 1, datetime(2030, 1, 1, tzinfo=UTC), b"\xff")
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import json
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 import django
 import pytest
@@ -35,6 +36,9 @@ settings.configure(
 django.setup()
 
 order, loops = [], set()
+
+if TYPE_CHECKING:
+    Session = str
 
 
 class Declined(Exception):
@@ -87,7 +91,7 @@ def with_session(function):
 
 @task
 @with_session
-def injected(session, tenant):
+def injected(session: Session, tenant):
     return [session, tenant]
 
 

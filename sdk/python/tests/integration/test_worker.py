@@ -143,7 +143,7 @@ def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flag
 def test_run_has_all_items_of_threads_and_fails_for_those_of_processes(worker, flags):
     worker("jobs", "--concurrency=1", *flags)
     starter = jobs.scatter.using(final=jobs.count)
-    for method in "fork", "spawn":
+    for method in "fork", "forkserver", "spawn":
         pytest.raises(waybill.RunFailed, starter.start(method).result, TIMEOUT).match("was not emitted")
     assert starter.start("threads").result(TIMEOUT) == 10
 

@@ -13,7 +13,7 @@ import signal
 import sys
 import threading
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from opentelemetry import context, trace
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
@@ -65,7 +65,7 @@ def publish_options(message):
     options = pick(message, "headers", "dedup_id", "delay_ms", "ttl_ms", "group", "priority", "receipt")
     options |= pick(message, "unique_key", "replace")
     for name, seconds in pick(message, "deliver_at_ms", "expires_at_ms").items():
-        options[name] = datetime.fromtimestamp(seconds, timezone.utc)
+        options[name] = datetime.fromtimestamp(seconds, UTC)
     return options
 
 

@@ -1,19 +1,15 @@
 """The application layer: typed jobs and stages that are declared once. See docs/how-to/python-sdk.md."""
 
-from __future__ import annotations
-
 import functools
 import os
 import weakref
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
-from typing import Any, cast, overload
-
-from typing_extensions import TypeVar, Unpack
+from typing import Any, Unpack, cast, overload
 
 from waybill._application import _setup
 from waybill._application._blobs import Blobs
 from waybill._application._codec import Codec, JSONCodec
-from waybill._application._declared import D, Declared, Middleware, S
+from waybill._application._declared import Declared, Middleware
 from waybill._application._job import JobDecorator, JobHandler, JobSetupDecorator
 from waybill._application._queues import JobQueue, Queues
 from waybill._application._stage import (
@@ -33,11 +29,8 @@ from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Job
+from waybill._wire._message import Destination, Job
 from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, JobQueueOptions, StageOptions
-
-M = TypeVar("M", bound=Middleware)
-R = TypeVar("R", default=Any)  # the result of a final stage, if there is one
 
 APPS: weakref.WeakSet[App] = weakref.WeakSet()
 TEST_URLS: list[str] = []
@@ -116,7 +109,7 @@ class App:
         **options: Unpack[HandlerOptions],
     ) -> JobDecorator: ...
     @overload
-    def job(
+    def job[S](
         self,
         *,
         queue: JobQueue | None = ...,
@@ -125,7 +118,7 @@ class App:
         **options: Unpack[HandlerOptions],
     ) -> JobSetupDecorator[S]: ...
     @overload
-    def job(
+    def job[S](
         self,
         *,
         queue: JobQueue | None = ...,
@@ -187,7 +180,7 @@ class App:
         **options: Unpack[StageOptions],
     ) -> StageDecorator: ...
     @overload
-    def stage(
+    def stage[S](
         self,
         name: str | None = ...,
         *,
@@ -196,7 +189,7 @@ class App:
         **options: Unpack[StageOptions],
     ) -> StageSetupDecorator[S]: ...
     @overload
-    def stage(
+    def stage[S](
         self,
         name: str | None = ...,
         *,
@@ -241,7 +234,7 @@ class App:
 
         return declare
 
-    def start(
+    def start[R = Any](
         self,
         inputs: Iterable[BoundStage[object]],
         *,
@@ -258,7 +251,7 @@ class App:
         """
         return run_inline(prepare_start(self, inputs, final, options).send(BlockingWaiter()))
 
-    async def start_async(
+    async def start_async[R = Any](
         self,
         inputs: Iterable[BoundStage[object]],
         *,
@@ -268,7 +261,7 @@ class App:
         """The awaitable form of `start`."""
         return await prepare_start(self, inputs, final, options).send(Waiter())
 
-    def start_tx(
+    def start_tx[R = Any](
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
@@ -283,7 +276,7 @@ class App:
         """
         return run_inline(prepare_start(self, inputs, final, options).insert(cursor, BlockingWaiter()))
 
-    async def start_tx_async(
+    async def start_tx_async[R = Any](
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
@@ -294,7 +287,7 @@ class App:
         """Like `start_tx`, for the cursors of `publish_tx_async`."""
         return await prepare_start(self, inputs, final, options).insert(cursor, Waiter())
 
-    def close_execution(
+    def close_execution[R = Any](
         self,
         id: str,
         *,
@@ -307,7 +300,7 @@ class App:
         """
         return run_inline(close_run(self, BlockingWaiter(), id, final, on_end))
 
-    async def close_execution_async(
+    async def close_execution_async[R = Any](
         self,
         id: str,
         *,
@@ -321,7 +314,7 @@ class App:
         """Return the handle of a run, without a request. For a typed result, use `execution` of the final stage."""
         return untyped_run(self, id)
 
-    def use(self, middleware: M) -> M:
+    def use[M: Middleware](self, middleware: M) -> M:
         """Enclose every run of a handler in a context manager, such as one from `contextlib.contextmanager`.
 
         The first middleware is the outermost. It sees the handler's exception, and can replace or suppress it. It can
@@ -371,7 +364,7 @@ class App:
         """Return a destination that creates its queue if necessary. Both names include the application's name."""
         return self._attach(Job(queue, self.name, function), queue)
 
-    def _attach(self, to: D, queue: str) -> D:
+    def _attach[D: Destination](self, to: D, queue: str) -> D:
         """Make a destination create the queue of its job, and use the blob store."""
         to._declaration = self._queues.for_producer(queue)
         if self._blobs.has_store:

@@ -1,7 +1,5 @@
 """The threads, tasks and processes that a handler starts. See docs/decisions/0058-python-worker-processes.md."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextvars

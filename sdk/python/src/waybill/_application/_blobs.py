@@ -1,7 +1,5 @@
 """Large arguments and results, which travel as checksummed references to a store. All SDKs share the format."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import functools
@@ -12,13 +10,11 @@ import os
 import re
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from waybill._application._stores import open_store
 from waybill._client._core import Waiter
 from waybill._wire._errors import Code, WaybillError, error_text
-
-T = TypeVar("T")
 
 PREFIX = b'{"$waybill_blob":'
 _MAX_FIELD_BYTES = 1 << 10
@@ -68,7 +64,7 @@ def fields_of(data: bytes) -> dict[str, Any]:
     """Return the top-level fields of a payload. It has none unless it is a JSON object."""
     try:
         value = json.loads(data.decode(), parse_constant=int)  # int refuses NaN
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return value if isinstance(value, dict) else {}
 
@@ -148,7 +144,7 @@ class Blobs:
             raise BlobInvalid(Code.INVALID_ARGS, text)
         return content
 
-    def _transfer(self, request: Callable[[], T], size: int, timeout: float) -> concurrent.futures.Future[T]:
+    def _transfer[T](self, request: Callable[[], T], size: int, timeout: float) -> concurrent.futures.Future[T]:
         """Start a blocking request. It cannot be interrupted, so after a timeout its thread ends by itself."""
         timeout = min(timeout, _BASE_TIMEOUT + size / _MIN_BYTES_PER_SECOND, threading.TIMEOUT_MAX)
         future: concurrent.futures.Future[T] = concurrent.futures.Future()

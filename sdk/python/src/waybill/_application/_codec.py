@@ -1,17 +1,14 @@
 """The encoding of the arguments and results of an application's handlers."""
 
-from __future__ import annotations
-
 import base64
 import copy
 import inspect
 import json
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
-
-from typing_extensions import NotRequired, Self, TypedDict
+from typing import TYPE_CHECKING, Any, NotRequired, Protocol, Self, TypedDict
 
 from waybill._application._blobs import refuse_reference
 from waybill._application._values import check_equal
@@ -103,7 +100,7 @@ def _parse_object(data: bytes) -> dict[str, Any] | None:
     """Return a JSON object with its integers as strings, or None if the data is anything else."""
     try:
         value = json.loads(data.decode(), parse_int=str, parse_constant=int)  # int refuses NaN
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 
@@ -130,9 +127,11 @@ def named_signature(function: Callable[..., object], signature: inspect.Signatur
 
 def hints_of(function: Callable[..., object], signature: inspect.Signature) -> dict[str, Any]:
     """Return the resolved annotations of a function's parameters, and that of its result as `return`."""
+    # Evaluate the annotations again, because they can use names that were undefined when the signature was read.
+    current = inspect.signature(function, annotation_format=Format.FORWARDREF)
     # The parameter of a set-up hook is not in the signature. Its type may be imported only under TYPE_CHECKING.
-    declared = {name: p.annotation for name, p in signature.parameters.items()}
-    declared["return"] = signature.return_annotation
+    declared = {name: current.parameters[name].annotation for name in signature.parameters}
+    declared["return"] = current.return_annotation
     sent = types.SimpleNamespace(
         __annotations__={name: hint for name, hint in declared.items() if hint is not signature.empty},
         __type_params__=getattr(function, "__type_params__", ()),

@@ -7,8 +7,6 @@ Containers are validated in lax mode, because strict mode refuses JSON once a "b
 Python objects. Each scalar is strict instead.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import re
@@ -210,7 +208,7 @@ def _guarded(function: Callable[..., object]) -> Callable[..., object]:
     def validate(*arguments: object) -> object:
         try:
             return function(*arguments)
-        except (ValueError, PydanticOmit, PydanticUseDefault, Reject):
+        except ValueError, PydanticOmit, PydanticUseDefault, Reject:
             raise
         except Exception as error:
             raise ValueError from error

@@ -1,16 +1,12 @@
 """What jobs and stages have in common: their signature, their encoding and the run of their handler."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses
 import functools
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
-
-from typing_extensions import Self, Unpack
+from typing import Any, Protocol, Self, Unpack, cast
 
 from waybill._application import _codec, _setup
 from waybill._application._blobs import Blobs
@@ -29,12 +25,6 @@ from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Incompatible, Reject, check_returned, invalid
 from waybill._wire._message import Destination, Job, PublishOptions
 from waybill._wire._options import HandlerOptions
-
-P = ParamSpec("P")
-C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
-R = TypeVar("R")
-S = TypeVar("S")  # the result of a set-up hook
-D = TypeVar("D", bound=Destination)
 
 _BLOCKING, _AWAITING = BlockingWaiter(), Waiter()
 
@@ -71,7 +61,7 @@ class Owner(Protocol):
     _external: dict[str, Declared[..., Any, Any]]
 
     def _qualify(self, name: str) -> str: ...
-    def _attach(self, to: D, queue: str) -> D: ...
+    def _attach[D: Destination](self, to: D, queue: str) -> D: ...
     def _job_destination(self, queue: str, function: str) -> Job: ...
 
 
@@ -86,7 +76,7 @@ def decode_result(app: Owner, data: bytes, annotation: Any, source: str) -> Any:
         raise invalid(f"the {source} has succeeded, but its result cannot be decoded: {error}") from error
 
 
-class Declared(Generic[P, C, R]):
+class Declared[**P, C, R]:
     """What jobs and stages have in common."""
 
     _kind: str

@@ -1,14 +1,12 @@
 """The jobs of an application."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Protocol, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, overload
 
 from waybill._application import _codec
-from waybill._application._declared import C, Declared, P, R, S
+from waybill._application._declared import Declared
 from waybill._client._client import SyncClient
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._execution import RunEnd, decode_end
@@ -19,7 +17,7 @@ from waybill._wire._errors import invalid
 from waybill._wire._message import Job, Message
 
 
-class JobHandler(Declared[P, C, R]):
+class JobHandler[**P, C, R](Declared[P, C, R]):
     """A function that `App.job` has declared."""
 
     _kind = "job"
@@ -88,21 +86,23 @@ class JobHandler(Declared[P, C, R]):
 
 class JobDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
+    def __call__[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]]
+    ) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[P, R]) -> JobHandler[P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R]) -> JobHandler[P, R, R]: ...
 
 
-class _JobWithSetup(JobHandler[P, C, R], Generic[S, P, C, R]):
+class _JobWithSetup[S, **P, C, R](JobHandler[P, C, R]):
     if TYPE_CHECKING:  # only a direct call takes the hook's result
 
         def __call__(self, resource: S, /, *args: P.args, **kwargs: P.kwargs) -> C: ...  # type: ignore[override]
 
 
-class JobSetupDecorator(Protocol[S]):
+class JobSetupDecorator[S](Protocol):
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
     ) -> _JobWithSetup[S, P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[Concatenate[S, P], R]) -> _JobWithSetup[S, P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[Concatenate[S, P], R]) -> _JobWithSetup[S, P, R, R]: ...

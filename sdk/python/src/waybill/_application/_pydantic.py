@@ -4,8 +4,6 @@
 Pydantic's strict mode, and refuses `bytes`, which Pydantic would not exchange as base64.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools
@@ -87,7 +85,7 @@ class Converter:
             include = {step: include}
         try:
             self._dump(root, include=include)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return False
         return True
 

@@ -1,7 +1,5 @@
 """The queues of an application, and the declarations with which workers and producers send their options."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Container, Mapping
 from typing import Any

@@ -1,12 +1,10 @@
 """The results that the message of a join reads."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from waybill._application._codec import Codec
 from waybill._application._scope import Scope
@@ -15,25 +13,22 @@ from waybill._wire._concurrency import cancel_all, run_inline
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, Incompatible, Reject, WaybillError, invalid, is_transient
 
-R = TypeVar("R")
-T_co = TypeVar("T_co", covariant=True)
-
 _PAUSE = 0.25
 
 
-class _Stage(Protocol[T_co]):
+class _Stage[T](Protocol):
     name: str
     _full_name: str
 
     def _annotations(self) -> tuple[Any, Any]: ...
-    def _decode_result(self, data: bytes) -> T_co: ...
+    def _decode_result(self, data: bytes) -> T: ...
 
 
 _Read = Callable[[Waiter, _Stage[Any] | None], AsyncIterator[tuple[str, Any]]]
 """Yields the stage and value of all results, or of one stage's."""
 
 
-class ResultView(Generic[T_co]):
+class ResultView[T]:
     """A lazy view of `Results`, for `for` or `async for`. Each iteration reads the results again."""
 
     def __init__(self, read: _Read, stage: _Stage[Any] | None = None, *, has_names: bool = False) -> None:
@@ -41,13 +36,13 @@ class ResultView(Generic[T_co]):
         self._stage = stage
         self._has_names = has_names
 
-    def __iter__(self) -> Iterator[T_co]:
+    def __iter__(self) -> Iterator[T]:
         values: Any = self._values(BlockingWaiter())
         with contextlib.suppress(StopAsyncIteration):
             while True:
                 yield run_inline(anext(values))
 
-    def __aiter__(self) -> AsyncIterator[T_co]:
+    def __aiter__(self) -> AsyncIterator[T]:
         return self._values(Waiter())
 
     async def _values(self, waiter: Waiter) -> AsyncIterator[Any]:
@@ -55,7 +50,7 @@ class ResultView(Generic[T_co]):
             yield (name, value) if self._has_names else value
 
 
-class Results(ResultView[T_co]):
+class Results[T](ResultView[T]):
     """The results of a join's members, in no particular order. None is no result.
 
     A stage receives them in a parameter with the annotation `Results[T]`, which senders omit. Such a stage runs only
@@ -68,7 +63,7 @@ class Results(ResultView[T_co]):
     For a unit test, write `Results([1, 2])`, or `Results({"count": [1, 2]}, skipped=1)` with the names of stages.
     """
 
-    def __init__(self, values: Mapping[str, Iterable[T_co]] | Iterable[T_co] = (), *, skipped: int = 0) -> None:
+    def __init__(self, values: Mapping[str, Iterable[T]] | Iterable[T] = (), *, skipped: int = 0) -> None:
         by_stage = values if isinstance(values, Mapping) else {"": values}
         items = [(name, value) for name, group in by_stage.items() for value in group]
 
@@ -88,11 +83,11 @@ class Results(ResultView[T_co]):
     def __repr__(self) -> str:
         return f"<Results count={self._count} skipped={self.skipped}>"
 
-    def items(self) -> ResultView[tuple[str, T_co]]:
+    def items(self) -> ResultView[tuple[str, T]]:
         """Return pairs of a stage's name, without that of the application, and a result."""
         return ResultView(self._read, has_names=True)
 
-    def of(self, stage: _Stage[R]) -> ResultView[R]:
+    def of[R](self, stage: _Stage[R]) -> ResultView[R]:
         """Return the results of one stage, decoded with its return annotation. The others are not decoded."""
         if not hasattr(stage, "emit"):
             raise invalid(f"invalid stage {stage!r:.80}: pass a function that App.stage has declared")
@@ -107,7 +102,7 @@ class Reader:
         try:
             self._join, self._count = headers["Waybill-Results"], int(headers["Waybill-Result-Count"])
             self._skipped = int(headers.get("Waybill-Skipped", 0))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             text = (
                 "the stage takes Results, but the message has none: send it with after, on or final; after a close, "
                 "all other routes of the execution must also be stages of an application"

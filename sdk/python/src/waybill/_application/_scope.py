@@ -1,7 +1,5 @@
 """The state of one run of an application's handler."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import math
@@ -9,9 +7,7 @@ import os
 import threading
 from collections.abc import Iterator, Mapping
 from time import monotonic
-from typing import Any
-
-from typing_extensions import Self
+from typing import Any, Self
 
 from waybill._application import _background
 from waybill._application._blobs import PREFIX, Blob, BlobInvalid, BlobMissing, Blobs, StoreUnavailable

@@ -1,10 +1,9 @@
 """Set-up hooks, which create a handler's first argument once per process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from typing import Any, NamedTuple
 
@@ -31,7 +30,7 @@ def name_of(hook: Hook) -> str:
 
 def sent_signature(function: Callable[..., object], hook: Hook | None) -> inspect.Signature:
     """Return a handler's signature without the parameter that its hook fills. Raises INVALID_ARGS for a bad hook."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
     if hook is None:
         return signature
     if not callable(hook) or not isinstance(hook, Hashable):

@@ -1,15 +1,11 @@
 """The stages of an application."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
-
-from typing_extensions import Self, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, Unpack, cast, overload
 
 from waybill._application._blobs import fields_of
-from waybill._application._declared import C, Declared, Owner, P, R, S, decode_result
+from waybill._application._declared import Declared, Owner, decode_result
 from waybill._application._job import JobHandler
 from waybill._application._results import Results
 from waybill._application._scope import Scope, emitting
@@ -24,12 +20,6 @@ from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
 from waybill._wire._message import Message, PublishOptions, Queue, Signal
 
-A = TypeVar("A")
-B = TypeVar("B")
-F = TypeVar("F")  # the result of a final stage
-Q = ParamSpec("Q")
-T_co = TypeVar("T_co", covariant=True)
-
 _START_OPTIONS = RunOptions.__optional_keys__ | {"final"}
 _NOT_FOR_HELD_MESSAGES = "delay", "deliver_at", "ttl", "expires_at", "dedup_id", "unique_key", "once_key"
 
@@ -38,14 +28,14 @@ class StartOptions(RunOptions, PublishOptions, total=False):
     """The options of a run, and those of its input message."""
 
 
-class _Takes(Protocol[T_co]):
+class _Takes[T](Protocol):
     """Matches a stage by its parameters, so that a type checker can omit `Results` if it is among the first three."""
 
     @property
-    def emit(self) -> T_co: ...
+    def emit(self) -> T: ...
 
 
-class StageHandler(Declared[P, C, R]):
+class StageHandler[**P, C, R](Declared[P, C, R]):
     """A function that `App.stage` has declared."""
 
     _kind = "stage"
@@ -54,7 +44,7 @@ class StageHandler(Declared[P, C, R]):
     @overload
     def using(self, **options: Unpack[PublishOptions]) -> Self: ...
     @overload
-    def using(
+    def using[F](
         self, *, final: StageHandler[..., Any, F] | BoundStage[F], **options: Unpack[StartOptions]
     ) -> Starter[P, F]: ...
     @overload
@@ -100,15 +90,15 @@ class StageHandler(Declared[P, C, R]):
             self._bind_unheld(args, kwargs)._emit(scope)
 
     @overload
-    def on(
+    def on[A, **Q](
         self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
     ) -> WaitingStage[Concatenate[A, Q]]: ...
     @overload
-    def on(
+    def on[A, B, **Q](
         self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
     ) -> WaitingStage[Concatenate[A, B, Q]]: ...
     @overload
-    def on(
+    def on[**Q](
         self: _Takes[Callable[Concatenate[Results[Any], Q], None]], signal: str, *, timeout: float | None = None
     ) -> WaitingStage[Q]: ...
     @overload
@@ -129,11 +119,11 @@ class StageHandler(Declared[P, C, R]):
         return WaitingStage(self, wait)
 
     @overload
-    def after(
+    def after[A, **Q](
         self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], a: A, /, *args: Q.args, **kwargs: Q.kwargs
     ) -> AbstractContextManager[None]: ...
     @overload
-    def after(
+    def after[A, B, **Q](
         self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
         a: A,
         b: B,
@@ -142,7 +132,7 @@ class StageHandler(Declared[P, C, R]):
         **kwargs: Q.kwargs,
     ) -> AbstractContextManager[None]: ...
     @overload
-    def after(
+    def after[**Q](
         self: _Takes[Callable[Concatenate[Results[Any], Q], None]], /, *args: Q.args, **kwargs: Q.kwargs
     ) -> AbstractContextManager[None]: ...
     @overload
@@ -167,11 +157,11 @@ class StageHandler(Declared[P, C, R]):
             return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
 
     @overload
-    def bind(
+    def bind[A, **Q](
         self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], a: A, /, *args: Q.args, **kwargs: Q.kwargs
     ) -> BoundStage[R]: ...
     @overload
-    def bind(
+    def bind[A, B, **Q](
         self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
         a: A,
         b: B,
@@ -180,7 +170,7 @@ class StageHandler(Declared[P, C, R]):
         **kwargs: Q.kwargs,
     ) -> BoundStage[R]: ...
     @overload
-    def bind(
+    def bind[**Q](
         self: _Takes[Callable[Concatenate[Results[Any], Q], None]], /, *args: Q.args, **kwargs: Q.kwargs
     ) -> BoundStage[R]: ...
     @overload
@@ -255,10 +245,10 @@ class StageHandler(Declared[P, C, R]):
         client.work_all(self._full_name, handler, concurrency=concurrency)
 
 
-class BoundStage(Generic[T_co]):
+class BoundStage[T]:
     """A stage with its encoded arguments, from `StageHandler.bind`."""
 
-    def __init__(self, stage: StageHandler[..., Any, T_co], data: bytes, options: PublishOptions) -> None:
+    def __init__(self, stage: StageHandler[..., Any, T], data: bytes, options: PublishOptions) -> None:
         self._stage = stage
         self._data = data
         self._options = options
@@ -287,7 +277,7 @@ def _uses_json(app: Owner) -> bool:
     return False
 
 
-class WaitingStage(Generic[P]):
+class WaitingStage[**P]:
     """A stage whose messages wait for a signal, from `StageHandler.on`."""
 
     def __init__(self, stage: StageHandler[..., Any, Any], signal: Signal) -> None:
@@ -306,7 +296,7 @@ class WaitingStage(Generic[P]):
             bound._emit(scope, self._signal)
 
 
-class Starter(Generic[P, R]):
+class Starter[**P, R]:
     """A first stage with the options of its runs, from `StageHandler.using`. It can start any number of runs."""
 
     def __init__(self, stage: StageHandler[P, Any, Any], final: object, options: RunOptions) -> None:
@@ -402,21 +392,23 @@ def _check_bound(what: str, value: object) -> BoundStage[Any]:
 
 class StageDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
+    def __call__[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]]
+    ) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[P, R]) -> StageHandler[P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R]) -> StageHandler[P, R, R]: ...
 
 
-class _StageWithSetup(StageHandler[P, C, R], Generic[S, P, C, R]):
+class _StageWithSetup[S, **P, C, R](StageHandler[P, C, R]):
     if TYPE_CHECKING:  # only a direct call takes the hook's result
 
         def __call__(self, resource: S, /, *args: P.args, **kwargs: P.kwargs) -> C: ...  # type: ignore[override]
 
 
-class StageSetupDecorator(Protocol[S]):
+class StageSetupDecorator[S](Protocol):
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
     ) -> _StageWithSetup[S, P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[Concatenate[S, P], R]) -> _StageWithSetup[S, P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[Concatenate[S, P], R]) -> _StageWithSetup[S, P, R, R]: ...

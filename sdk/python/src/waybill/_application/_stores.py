@@ -1,7 +1,5 @@
 """The places in which blobs are kept: a directory, or a prefix of an S3-compatible bucket."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import importlib.util

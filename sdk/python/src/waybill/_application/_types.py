@@ -1,7 +1,5 @@
 """What the annotations of a handler declare."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compares a value with its decoded copy, and names the field in which they differ. No error quotes a value."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import pickle

@@ -1,13 +1,9 @@
 """The client for asyncio programs. `SyncClient` runs the same methods without an event loop."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
-from typing import Any, Concatenate, ParamSpec, TypeVar
-
-from typing_extensions import Self, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 from waybill._client import _execution, _follow_ups, _function, _tracing
 from waybill._client._consumer import Consumer
@@ -25,9 +21,6 @@ from waybill._wire._delivery import FunctionHandler, Handler
 from waybill._wire._errors import Code, WaybillError, check_seconds, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 DEFAULT_URL = "nats://127.0.0.1:4222"
 
@@ -469,7 +462,9 @@ def connect_sync(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> S
     return run_inline(_open_client(url, options, BlockingWaiter())).sync
 
 
-def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def _blocking[**P, T](
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
     """Derive a blocking method, with the same signature and documentation, from one of the wrapped object."""
 
     @functools.wraps(method)
@@ -479,7 +474,7 @@ def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> 
     return block
 
 
-def _subscribing(
+def _subscribing[**P](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Worker]],
 ) -> Callable[Concatenate[Any, P], SyncWorker]:
     """Like `_blocking`, for a method that returns a worker."""

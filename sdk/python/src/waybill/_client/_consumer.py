@@ -1,7 +1,5 @@
 """Subscriptions and the attempts that they run."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """The I/O thread of a client, and the ways in which other threads wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib
@@ -14,7 +12,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from waybill._client import _signals
 from waybill._client._consumer import Runtime
@@ -32,8 +30,6 @@ from waybill._wire._connection import Connection
 from waybill._wire._dialer import Dialer
 from waybill._wire._errors import WaybillError, closed, invalid, milliseconds
 from waybill._wire._nats import parse_urls
-
-T = TypeVar("T")
 
 _JOIN_TIMEOUT = 5
 
@@ -133,7 +129,7 @@ class Core:
         if os.getpid() != self.pid:
             raise invalid("the worker was started before this process was forked: stop it in the parent process")
 
-    def post(self, callback: Callable[[T], object], argument: T) -> None:
+    def post[T](self, callback: Callable[[T], object], argument: T) -> None:
         """Run a callback on the I/O thread, or raise if the client is closed."""
         self.check_process()
         with self._lock:
@@ -141,7 +137,7 @@ class Core:
                 raise WaybillError(self.failure.code, self.failure.message) if self.failure else closed()
             self._io.mailbox.post(callback, argument)
 
-    def submit(self, start: Callable[[], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
+    def submit[T](self, start: Callable[[], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
         """Run a coroutine on the I/O thread. Cancelling the future cancels the coroutine."""
         future: concurrent.futures.Future[T] = concurrent.futures.Future()
 
@@ -213,7 +209,7 @@ class Waiter:
         """Return the mailbox of the event loop on which the caller's `async def` handlers run."""
         return Mailbox.current()
 
-    async def result(self, future: concurrent.futures.Future[T]) -> T:
+    async def result[T](self, future: concurrent.futures.Future[T]) -> T:
         return await asyncio.wrap_future(future)
 
     async def sleep(self, seconds: float) -> None:
@@ -235,7 +231,7 @@ class BlockingWaiter(Waiter):
     def mailbox(self) -> Mailbox | None:
         return None
 
-    async def result(self, future: concurrent.futures.Future[T]) -> T:
+    async def result[T](self, future: concurrent.futures.Future[T]) -> T:
         try:
             _signals.wait_first([future])
             return future.result()

@@ -1,7 +1,5 @@
 """Creates the queues of an application for a producer that runs before any worker. It runs on the I/O thread."""
 
-from __future__ import annotations
-
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError
 from waybill._wire._message import Declaration

@@ -1,11 +1,8 @@
 """Reading, closing, signalling, cancelling and waiting for an execution."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import json
-import re
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Literal
@@ -186,18 +183,12 @@ class ExecutionStatus(ExecutionCounts):
     _result: bytes = dataclasses.field(default=b"", repr=False)
 
 
-def parse_time(text: str) -> datetime:
-    # Python 3.10 accepts neither the suffix Z nor a fraction of arbitrary length.
-    text = re.sub(r"\.\d+", lambda fraction: fraction[0].ljust(7, "0")[:7], text)
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))
-
-
 def _fields(kind: Any, reply: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of a reply that a dataclass has, with times and payloads decoded."""
     fields = {field.name: reply[field.name] for field in dataclasses.fields(kind) if field.name in reply}
     for name, value in fields.items():
         if name.endswith(("_at", "_until")) or name == "deadline":
-            fields[name] = parse_time(value)
+            fields[name] = datetime.fromisoformat(value)
         elif name == "data":
             fields[name] = base64.b64decode(value)
         elif name in ("next", "waits_for", "warnings"):

@@ -1,7 +1,5 @@
 """Runs handlers away from the I/O thread: `async def` on the application's event loop and `def` on threads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import dataclasses
@@ -9,7 +7,6 @@ import inspect
 import math
 import operator
 import queue
-import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -198,11 +195,10 @@ class Executor:
             self._spawn(burst.popleft(), None)
 
     def _spawn(self, run: Run, burst: deque[Run] | None) -> None:
-        loop = self._mailbox(run).loop  # get_running_loop makes a system call in older versions of Python
-        run.context.run(loop.create_task, self._run_async(run, burst, loop))
+        run.context.run(asyncio.create_task, self._run_async(run, burst))
 
-    async def _run_async(self, run: Run, burst: deque[Run] | None, loop: asyncio.AbstractEventLoop) -> None:
-        task = asyncio.current_task(loop)
+    async def _run_async(self, run: Run, burst: deque[Run] | None) -> None:
+        task = asyncio.current_task()
         while True:
             run.task = task
             self._tasks.add(task)
@@ -264,9 +260,9 @@ def _cancel_task(run: Run) -> None:
 
 def _is_reusable(task: asyncio.Task[Any] | None, template: contextvars.Context) -> bool:
     """Report whether the current task has no pending cancellation and exactly the template's context variables."""
-    if sys.version_info >= (3, 11) and task and not task.cancelling():
-        context = contextvars.copy_context()
-        return len(context) == len(template) and all(map(operator.is_, context.values(), template.values()))
+    if task and not task.cancelling():
+        values = contextvars.copy_context().values()
+        return len(values) == len(template) and all(map(operator.is_, values, template.values(), strict=True))
     return False
 
 

@@ -1,7 +1,5 @@
 """The messages that a running handler adds to its execution. See "Follow-ups" in docs/reference/protocol.md."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import dataclasses

@@ -1,7 +1,5 @@
 """Serving and calling functions."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

@@ -1,23 +1,17 @@
 """The status, result and cancellation of a published message. See docs/how-to/results.md."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import re
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import datetime
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
-from waybill._client._execution import parse_time
 from waybill._client._wait import Wait
 from waybill._wire._concurrency import run_inline
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError, invalid
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 _HANDLE = re.compile(
     r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE
@@ -90,14 +84,14 @@ class ResultTimeout(ResultError):
     """The message has not finished within the timeout, and may still finish. The code is TIMEOUT."""
 
 
-class Handle(Generic[T_co]):
+class Handle[T]:
     """A published job or message to a route. Another process can follow it with the string `id`.
 
     The methods block, and each has an awaitable form that ends in `_async`. They raise NOT_FOUND if the message has
     finished and its result is not kept (see the queue option `result_ttl`).
     """
 
-    def __init__(self, id: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T_co]]) -> None:
+    def __init__(self, id: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T]]) -> None:
         if not isinstance(id, str) or not _HANDLE.fullmatch(id):
             raise invalid(
                 f"invalid handle {id!r:.80}: use the id of a publish's handle, which is job.QUEUE.MESSAGE_ID or "
@@ -121,7 +115,7 @@ class Handle(Generic[T_co]):
         """The awaitable form of `status`."""
         return await self._status(Waiter(), payload)
 
-    def result(self, timeout: float | None = None) -> T_co:
+    def result(self, timeout: float | None = None) -> T:
         """Wait until the message has finished, and return its handler's output. It outlasts outages.
 
         Raises `MessageDead`, `MessageCancelled` or `ResultNotKept` if there is no output, `ResultTimeout` after
@@ -130,7 +124,7 @@ class Handle(Generic[T_co]):
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
-    async def result_async(self, timeout: float | None = None) -> T_co:
+    async def result_async(self, timeout: float | None = None) -> T:
         """The awaitable form of `result`."""
         return await self._result(Waiter(), timeout)
 
@@ -154,12 +148,12 @@ class Handle(Generic[T_co]):
             waiter, lambda core: request(core.connection, "cancel", self.id, {"actor": core.name}, None, _CANCEL_HOLD)
         )
 
-    async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
+    async def _result(self, waiter: Waiter, timeout: float | None) -> T:
         wait = Wait("message", self.id, timeout)
         status = await self._run(waiter, lambda core: _wait(core.connection, wait))
         return await self._read(_output(status), waiter)
 
-    async def _run(self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, T]]) -> T:
+    async def _run[R](self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, R]]) -> R:
         core = await self._connector.open(waiter)
         return await waiter.result(core.submit(lambda: start(core)))
 
@@ -176,7 +170,7 @@ async def request(
     reply = await connection.request(f"message.{verb}", {"handle": id, **body}, action, timeout, hold)
     fields = {field.name: reply[field.name] for field in dataclasses.fields(MessageStatus) if field.name in reply}
     for name in fields.keys() & {"due", "started_at", "finished_at", "kept_until"}:
-        fields[name] = parse_time(fields[name])
+        fields[name] = datetime.fromisoformat(fields[name])
     for name in fields.keys() & {"result", "payload"}:
         fields[name] = base64.b64decode(fields[name])
     return MessageStatus(**fields)

@@ -1,7 +1,5 @@
 """The holds of a line. See "Flow control" in docs/development/sdk-protocol.md. It runs on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator

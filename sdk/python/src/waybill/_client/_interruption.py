@@ -5,8 +5,6 @@ subprocess has died, before the worker receives its own signal. The worker holds
 requeues the message if it is shutting down by then.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys
@@ -54,7 +52,7 @@ def _usage_of_ended_subprocesses() -> object:
 
 
 def _has_subprocess() -> bool:
-    if not hasattr(os, "waitid"):  # Windows lacks it, and so does macOS before Python 3.13
+    if not hasattr(os, "waitid"):  # Windows lacks it
         return False
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)

@@ -1,12 +1,9 @@
 """The concurrency limit, timeouts and draining of one handler's runs. It runs on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque
 from time import monotonic
-from typing import Generic, TypeVar
 
 from waybill._client._executor import Executor, Run
 from waybill._wire._concurrency import Flag, log
@@ -15,10 +12,8 @@ _CANCEL_GRACE = 5
 _WARNING_SHARE = 0.8
 _MIN_SWEEP_INTERVAL = 0.02
 
-R = TypeVar("R", bound=Run)
 
-
-class Limiter(Generic[R]):
+class Limiter[R: Run]:
     """Starts runs in order, at most `limit` at a time.
 
     A run that has timed out keeps its slot until it ends, so that handlers that ignore cancellation do not accumulate.

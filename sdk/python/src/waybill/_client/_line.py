@@ -1,7 +1,5 @@
 """The flow control of a worker. Except for `Lane.claim`, it runs on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from time import monotonic

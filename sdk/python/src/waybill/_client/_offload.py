@@ -1,7 +1,5 @@
 """The step of every send path that moves the large arguments of an application's message to its blob store."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Pipelined publishing with safe resends. It runs on the I/O thread. See docs/development/sdk-protocol.md."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets

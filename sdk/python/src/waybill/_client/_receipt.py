@@ -1,7 +1,5 @@
 """The results of publishing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from waybill._client._core import Connector

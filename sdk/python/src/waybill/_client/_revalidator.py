@@ -1,7 +1,5 @@
 """Checks that deliveries are still assigned to this worker after a pause or a reconnect."""
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 

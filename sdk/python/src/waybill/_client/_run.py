@@ -1,10 +1,8 @@
 """Starting a run of a pipeline, and its handle. See docs/how-to/pipelines.md."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Generic, Protocol, TypedDict, TypeVar
+from typing import Any, Protocol, TypedDict
 
 from waybill._client import _execution, _tracing
 from waybill._client._client import Client
@@ -18,8 +16,6 @@ from waybill._wire import _names, _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message
-
-T_co = TypeVar("T_co", covariant=True)
 
 _MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID in 64 characters
 _MAX_FINAL_BYTES = 32 << 10
@@ -85,7 +81,7 @@ def _encode_options(options: RunOptions) -> dict[str, object]:
     }
 
 
-class Run(Generic[T_co]):
+class Run[T]:
     """The handle of an execution. Another process gets one from `App.execution` or `StageHandler.execution`.
 
     The methods block, and each has an awaitable form that ends in `_async`. They raise NOT_FOUND for an unknown id, and
@@ -93,7 +89,7 @@ class Run(Generic[T_co]):
     """
 
     def __init__(
-        self, id: str, application: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T_co]]
+        self, id: str, application: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T]]
     ) -> None:
         self.id = _names.EXECUTION.check(id)
         """The id of the execution."""
@@ -107,7 +103,7 @@ class Run(Generic[T_co]):
     def __repr__(self) -> str:
         return f"<Run {self.id}>"
 
-    def result(self, timeout: float | None = None) -> T_co:
+    def result(self, timeout: float | None = None) -> T:
         """Wait for the end, and return the result of the final stage or, without one, of the only input.
 
         It outlasts outages of the mesh. Raises `RunFailed`, `RunCancelled`, or TIMEOUT after `timeout` seconds
@@ -116,7 +112,7 @@ class Run(Generic[T_co]):
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
-    async def result_async(self, timeout: float | None = None) -> T_co:
+    async def result_async(self, timeout: float | None = None) -> T:
         """The awaitable form of `result`."""
         return await self._result(Waiter(), timeout)
 
@@ -171,15 +167,15 @@ class Run(Generic[T_co]):
         """The awaitable form of `skip_all`."""
         return await self._skip(Waiter(), None)
 
-    def rerun(self, *, execution: str | None = None) -> Run[T_co]:
+    def rerun(self, *, execution: str | None = None) -> Run[T]:
         """Start a new run with this one's input, final stage and options. `execution` is as in `RunOptions`."""
         return run_inline(self._rerun(BlockingWaiter(), execution))
 
-    async def rerun_async(self, *, execution: str | None = None) -> Run[T_co]:
+    async def rerun_async(self, *, execution: str | None = None) -> Run[T]:
         """The awaitable form of `rerun`."""
         return await self._rerun(Waiter(), execution)
 
-    async def _rerun(self, waiter: Waiter, execution: str | None) -> Run[T_co]:
+    async def _rerun(self, waiter: Waiter, execution: str | None) -> Run[T]:
         run = Run(new_id(self._application, execution), self._application, self._connector, self._read)
         await run._request(waiter, "start", {"rerun_of": self.id})
         return run
@@ -199,7 +195,7 @@ class Run(Generic[T_co]):
         wait, core = Wait("execution", self.id, timeout), await self._connector.open(waiter)
         return await waiter.result(core.submit(lambda: _execution.wait(core.connection, wait, **fields)))
 
-    async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
+    async def _result(self, waiter: Waiter, timeout: float | None) -> T:
         status = await self._wait(waiter, timeout, result=True)
         cause = f": {status.cause}" if status.cause else ""
         if status.state == "failed":
@@ -213,16 +209,16 @@ class Run(Generic[T_co]):
 
 
 @dataclasses.dataclass
-class Start(Generic[T_co]):
+class Start[T]:
     """A start request, which goes to the mesh or into the outbox."""
 
-    run: Run[T_co]
+    run: Run[T]
     inputs: Sequence[Message]
     final: Message | None
     on_end: Message | None
     options: RunOptions
 
-    async def send(self, waiter: Waiter) -> Run[T_co]:
+    async def send(self, waiter: Waiter) -> Run[T]:
         body, client = _encode_options(self.options), Client(self.run._connector, waiter)
         await self._offload(waiter)
         messages = [*self.inputs, self.final] if self.final else self.inputs
@@ -235,7 +231,7 @@ class Start(Generic[T_co]):
             await client._request_with_job("start", self.run.id, body | self._encode(trace), self.on_end)
         return self.run
 
-    async def insert(self, cursor: Executor, waiter: Waiter) -> Run[T_co]:
+    async def insert(self, cursor: Executor, waiter: Waiter) -> Run[T]:
         body = _encode_options(self.options)
         await self._offload(waiter)
         # The mesh would refuse these only after the transaction has committed.

@@ -1,7 +1,5 @@
 """The client as a worker of the mesh: registration, keepalives and requests from routers. It runs on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

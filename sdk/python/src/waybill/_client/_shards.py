@@ -1,7 +1,5 @@
 """The mapping of destinations to shards."""
 
-from __future__ import annotations
-
 import functools
 import struct
 from time import monotonic

@@ -1,7 +1,5 @@
 """Handlers for SIGINT and SIGTERM that forked children do not inherit."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import os
 import signal

@@ -1,7 +1,5 @@
 """The stack of a handler that is still running."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import traceback

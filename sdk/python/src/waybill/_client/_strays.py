@@ -4,8 +4,6 @@ Pools discard the exceptions that no code reads, so the refusal alone would let 
 The report is a file, because a spawned process inherits no memory. The variable _VARIABLE holds its path.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

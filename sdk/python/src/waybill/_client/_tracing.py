@@ -1,7 +1,5 @@
 """OpenTelemetry propagation and spans. Names and attributes are those of the Go package pkg/x/tracing."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools

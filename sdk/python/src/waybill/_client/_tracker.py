@@ -1,11 +1,9 @@
 """The running deliveries and recent outcomes of a worker. It runs on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from time import monotonic
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from waybill._client._executor import Run
 from waybill._wire._connection import Connection
@@ -69,10 +67,7 @@ class DeliveryRun(Run):
         raise NotImplementedError
 
 
-R = TypeVar("R", bound=DeliveryRun)
-
-
-class Shard(Generic[R]):
+class Shard[R: DeliveryRun]:
     """What a worker knows about the deliveries of one shard, by token."""
 
     def __init__(self, name: str) -> None:
@@ -93,7 +88,7 @@ class Sent(NamedTuple):
     size: int
 
 
-class Tracker(Generic[R]):
+class Tracker[R: DeliveryRun]:
     """Ensures that a duplicate delivery runs once, and that an outcome lost with a connection can be sent again."""
 
     def __init__(self, connection: Connection) -> None:
@@ -240,7 +235,7 @@ class Tracker(Generic[R]):
         shard.unsent[token] = outcome
 
     def _write(self, shard: Shard[R], outcomes: dict[bytes, Outcome]) -> None:
-        self._write_items(shard, list(map(encode_outcome, outcomes, outcomes.values())))
+        self._write_items(shard, list(map(encode_outcome, outcomes, outcomes.values(), strict=True)))
 
     def _write_items(self, shard: Shard[R], items: list[bytes]) -> int:
         """Send encoded outcomes if there is a connection, and return their size."""

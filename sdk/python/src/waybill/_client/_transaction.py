@@ -1,14 +1,10 @@
 """Publishing in a PostgreSQL transaction. See docs/how-to/transactions.md."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import time
 import uuid
-from typing import Any, Protocol
-
-from typing_extensions import Unpack
+from typing import Any, Protocol, Unpack
 
 from waybill._client import _tracing
 from waybill._client._core import BlockingWaiter, Waiter

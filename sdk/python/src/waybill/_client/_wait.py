@@ -1,13 +1,11 @@
 """A wait for a message or an execution, which renews a long status request and logs why it does not end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
@@ -30,9 +28,6 @@ class _Status(Protocol):
     def warnings(self) -> Sequence[str]: ...
 
 
-S = TypeVar("S", bound=_Status)
-
-
 class Wait:
     """Create it in the caller's context, and run it on the I/O thread. `kind` is `message` or `execution`."""
 
@@ -44,7 +39,7 @@ class Wait:
         self._timeout = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
         self._own_warnings = [_KEEPS_SLOT] if IS_IN_HANDLER.get() else []
 
-    async def run(
+    async def run[S: _Status](
         self, connection: Connection, request_timeout: float, request: Callable[[int, float, float], Awaitable[S]]
     ) -> S | None:
         """Return the finished status or, at the timeout, the latest one. It outlasts outages.

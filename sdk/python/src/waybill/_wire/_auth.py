@@ -1,7 +1,5 @@
 """Credentials and TLS settings."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Small tools for event loops and threads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -11,17 +9,15 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from waybill._wire._log import escape_record
-
-T = TypeVar("T")
 
 log = logging.getLogger("waybill")
 log.addFilter(escape_record)
 
 
-def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_inline[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, without an event loop."""
     try:
         coroutine.send(None)
@@ -42,7 +38,7 @@ def cancel(task: asyncio.Task[Any]) -> None:
 
 
 class Flag:
-    """Like `asyncio.Event`, with a timeout. Before Python 3.12, `asyncio.wait_for` can swallow a cancellation."""
+    """Like `asyncio.Event`, with a timeout."""
 
     def __init__(self) -> None:
         self.is_set = False
@@ -78,7 +74,7 @@ class Tasks:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._reap)
@@ -123,13 +119,13 @@ class Mailbox:
             mailbox = cls._local.mailbox = cls(loop)
         return mailbox
 
-    def post(self, callback: Callable[[T], object], argument: T) -> None:
+    def post[T](self, callback: Callable[[T], object], argument: T) -> None:
         """Schedule `callback(argument)`. The callback is never called if the loop has been closed."""
         self._items.append((callback, argument))
         if not self._scheduled:
             self._schedule()
 
-    def post_deferred(self, callback: Callable[[T], object], argument: T) -> None:
+    def post_deferred[T](self, callback: Callable[[T], object], argument: T) -> None:
         """Like `post`, but wake the loop only in the next iteration of the caller's loop, which must never block.
 
         A loop that wakes in the middle of a burst takes the GIL from the caller again and again, for a few callbacks.

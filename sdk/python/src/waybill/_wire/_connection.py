@@ -1,7 +1,5 @@
 """The connection to a mesh: reconnects, liveness and requests. It is used only on the I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

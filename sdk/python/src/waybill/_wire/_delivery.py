@@ -1,15 +1,11 @@
 """The arguments of handlers."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager, suppress
-from datetime import datetime, timezone
-from typing import Any, Literal, Protocol
-
-from typing_extensions import Unpack
+from datetime import UTC, datetime
+from typing import Any, Literal, Protocol, Unpack
 
 from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
 from waybill._wire._message import PublishOptions, Signal
@@ -137,7 +133,7 @@ class Delivery(Input):
         if headers and "Waybill-Expires-At" in headers:
             headers = dict(headers)  # a publish would refuse the header if the handler forwarded it
             with suppress(ValueError, OverflowError, OSError):  # another program may have written it
-                self.expires_at = datetime.fromtimestamp(int(headers.pop("Waybill-Expires-At")) / 1000, timezone.utc)
+                self.expires_at = datetime.fromtimestamp(int(headers.pop("Waybill-Expires-At")) / 1000, UTC)
         self.headers = {} if headers is None else headers
         """The message's headers. Names are case-sensitive."""
         self.execution = ""

@@ -1,7 +1,5 @@
 """Selection of a NATS server to connect to."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -42,7 +40,7 @@ class Dialer:
             reader, writer = await asyncio.open_connection(url.hostname, url.port)
             with contextlib.closing(writer):
                 return self._login.is_tls_first or bool(await reader.read(1))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     async def _dial(self, address: str, on_denied: Callable[[str], None], **extra: str) -> Link:

@@ -1,7 +1,5 @@
 """Coded errors, and the exceptions with which a handler selects an outcome."""
 
-from __future__ import annotations
-
 import enum
 import json
 import math
@@ -10,7 +8,7 @@ MAX_ERROR_BYTES = 8192
 MAX_SECONDS = 10 * 365 * 24 * 3600
 
 
-class Code(str, enum.Enum):
+class Code(enum.StrEnum):
     """The class of an error. docs/reference/errors.md lists the remedy for each code."""
 
     CONFLICT = "CONFLICT"
@@ -33,9 +31,6 @@ class Code(str, enum.Enum):
     UNAUTHENTICATED = "UNAUTHENTICATED"
     UNAVAILABLE = "UNAVAILABLE"
     UNSUPPORTED = "UNSUPPORTED"
-
-    def __str__(self) -> str:
-        return self.value
 
     @classmethod
     def _missing_(cls, value: object) -> Code:

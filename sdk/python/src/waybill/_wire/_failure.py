@@ -1,7 +1,5 @@
 """The error text of a failed delivery: a summary with the chain of causes, and the traceback."""
 
-from __future__ import annotations
-
 import traceback
 
 from waybill._wire import _log_fields

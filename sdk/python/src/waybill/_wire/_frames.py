@@ -1,7 +1,5 @@
 """Frames, which carry many deliveries or outcomes in one NATS message. See docs/development/sdk-protocol.md."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from waybill._wire._delivery import DEFAULT_PAYLOAD_LIMIT, Delivery

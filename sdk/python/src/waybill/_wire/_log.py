@@ -1,7 +1,5 @@
 """Keeps the text of payloads and errors from forging log lines or controlling a terminal."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The attributes that identify a delivery on a log record."""
 
-from __future__ import annotations
-
 from opentelemetry import trace
 
 from waybill._wire._delivery import Delivery

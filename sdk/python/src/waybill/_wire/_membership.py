@@ -3,8 +3,6 @@
 Waybill's own nodes disconnect their clients when they are isolated, but stock NATS servers do not.
 """
 
-from __future__ import annotations
-
 import random
 
 _WITHDRAWN_CHECKS = 5

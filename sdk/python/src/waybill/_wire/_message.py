@@ -1,14 +1,10 @@
 """Destinations, messages to publish and their confirmations."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from datetime import datetime, timezone
-from typing import Any, NamedTuple, TypedDict
-
-from typing_extensions import Unpack
+from datetime import UTC, datetime
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 from waybill._wire import _names
 from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
@@ -237,7 +233,7 @@ def _encode_times(options: PublishOptions) -> dict[str, str]:
 def _timestamp(option: str, value: object) -> str:
     if not isinstance(value, datetime) or value.utcoffset() is None:
         raise invalid(f"invalid {option} {value!r}: must be a datetime with a time zone")
-    return value.astimezone(timezone.utc).isoformat()
+    return value.astimezone(UTC).isoformat()
 
 
 def _check_headers(headers: object) -> dict[str, str]:

@@ -1,7 +1,5 @@
 """Name validation. The rules are those of the Go package pkg/scope."""
 
-from __future__ import annotations
-
 import re
 
 from waybill._wire._errors import Code, WaybillError, invalid

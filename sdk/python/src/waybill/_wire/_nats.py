@@ -1,7 +1,5 @@
 """One NATS connection. This is the only module that relies on the internals of nats-py."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

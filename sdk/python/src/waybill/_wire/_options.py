@@ -1,7 +1,5 @@
 """The options of clients, subscriptions and queues, and their wire form."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

@@ -1,7 +1,5 @@
 """The search for an address at which a NATS server responds."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

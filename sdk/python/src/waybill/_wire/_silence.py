@@ -1,7 +1,5 @@
 """Detects a hung NATS server without periodic pings."""
 
-from __future__ import annotations
-
 _MAX_UNANSWERED_CHECKS = 3  # after a ping, on a cluster
 _MAX_PATIENT_CHECKS = 2  # after a ping, until a second connection tests a single server
 _MAX_SILENT_CHECKS = 15  # on a single server, where the client has no alternative

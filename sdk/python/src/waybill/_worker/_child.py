@@ -1,7 +1,5 @@
 """A handler process of the worker command. It runs one handler at a time, and has no subscription of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

@@ -1,9 +1,6 @@
 """The worker command, `waybill-worker MODULE:NAME` or `python -m waybill worker MODULE:NAME`."""
 
-from __future__ import annotations
-
 import argparse
-import concurrent.futures
 import contextlib
 import http.server
 import os
@@ -50,7 +47,7 @@ class _Health:
             return core.submit(inspect).result(_HEALTH_TIMEOUT)
         except WaybillError:
             return "shutting down" if path == "/readyz" else ""
-        except concurrent.futures.TimeoutError:
+        except TimeoutError:
             return "the connection's thread does not respond"
 
     @contextlib.contextmanager

@@ -1,7 +1,5 @@
 """Groups of handlers that share processes. A worker subscribes only once all its set-up hooks have run."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading
@@ -25,7 +23,7 @@ from waybill._wire._options import DEFAULT_CONCURRENCY
 if TYPE_CHECKING:
     from waybill._worker._pool import Pool
 
-    Handlers = list[Declared[..., Any, Any]]
+type Handlers = list[Declared[..., Any, Any]]
 
 
 class Group(Protocol):

@@ -1,7 +1,5 @@
 """Adds the fields of the running delivery to the records of the standard `logging` module."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from typing import Any

@@ -3,8 +3,6 @@
 They are tuples of built-in values, because pickling an instance of a class costs more than an empty handler.
 """
 
-from __future__ import annotations
-
 import operator
 import pickle
 import struct

@@ -1,7 +1,5 @@
 """The handler processes of the worker command. See docs/decisions/0058-python-worker-processes.md."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib
@@ -105,7 +103,7 @@ class Process:
                 raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
             try:
                 message = self._control.recv()
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 self._kill()
                 code = self._exit_code.result()
                 text = f"a handler process exited with code {code} in the application's import or set-up hook"

@@ -3,8 +3,6 @@
 A handler process passes each span to the worker as it ends, so a kill or a crash loses no finished span.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import warnings

@@ -1,7 +1,5 @@
 """Reads the stack of a handler from its process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

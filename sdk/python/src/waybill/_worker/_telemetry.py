@@ -1,7 +1,5 @@
 """Tracing from the standard OTEL_ variables. This module works without the OpenTelemetry SDK."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import importlib.metadata
 import os

@@ -4,11 +4,12 @@ Like that of any job, it is an object of named arguments, so the mesh can read a
 enqueue the task. The optional member `*` holds the details that restore Django's `args` and `kwargs`.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import dataclasses
 import inspect
 import itertools
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
@@ -61,7 +62,7 @@ class Signature:
 
     def __init__(self, task: Task[..., Any]) -> None:
         function = inspect.unwrap(task.func, stop=_has_own_parameters)
-        parameters = list(inspect.signature(function, follow_wrapped=False).parameters.values())
+        parameters = _own_parameters(function)
         if task.takes_context and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL:
             del parameters[0]
         self._signature = inspect.Signature(parameters)
@@ -112,5 +113,11 @@ class Signature:
 
 def _has_own_parameters(wrapper: Callable[..., object]) -> bool:
     """Report whether a decorator's function takes more than `*args` and `**kwargs`."""
-    parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
-    return [p.kind for p in parameters] != [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
+    kinds = [p.kind for p in _own_parameters(wrapper)]
+    return kinds != [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
+
+
+def _own_parameters(function: Callable[..., object]) -> list[inspect.Parameter]:
+    """Return a function's parameters, not those of one that it wraps. Their annotations may use undefined names."""
+    signature = inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+    return list(signature.parameters.values())

@@ -1,6 +1,6 @@
 """The backend, which enqueues and follows tasks, and the application that serves them."""
 
-from __future__ import annotations
+from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import dataclasses
 import importlib
@@ -116,7 +116,7 @@ class Backend(BaseTaskBackend):
         result = run_inline(blobs.resolve(status.result, BlockingWaiter()))
         try:
             payload = run_inline(blobs.resolve(status.payload or b"", BlockingWaiter()))
-        except (BlobMissing, BlobInvalid):  # the task then fails, and its result has the reason
+        except BlobMissing, BlobInvalid:  # the task then fails, and its result has the reason
             payload = None
         return reference.result_of(dataclasses.replace(status, result=result, payload=payload))
 

@@ -1,12 +1,12 @@
 """Runs a task as a job of the application, with Django's signals and database connections."""
 
-from __future__ import annotations
+from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import contextlib
 import inspect
 import traceback
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Self
 
 from asgiref.sync import sync_to_async
 from django import db
@@ -14,7 +14,6 @@ from django.tasks import TaskResultStatus, task_backends
 from django.tasks.base import Task, TaskContext, TaskError
 from django.tasks.signals import task_finished, task_started
 from django.utils.timezone import now
-from typing_extensions import Self
 
 from waybill._application._app import TEST_URLS, App
 from waybill._application._declared import Invocation

@@ -1,9 +1,7 @@
 """Holds tasks from their `enqueue` until their transaction has committed and they are published."""
 
-from __future__ import annotations
-
 import dataclasses
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from django import db
 
@@ -16,7 +14,7 @@ _WHERE = " WHERE destination = %s AND dedup_id = %s"
 _FIND = "SELECT payload, error, headers ? 'Waybill-Expires-At' FROM waybill_outbox"
 # A cancelled row expires instead of being deleted, so that the mesh keeps a result for it.
 _CANCEL = "UPDATE waybill_outbox SET headers = jsonb_build_object('Waybill-Expires-At', %s::text)"
-_LONG_AGO = datetime(2000, 1, 1, tzinfo=timezone.utc)
+_LONG_AGO = datetime(2000, 1, 1, tzinfo=UTC)
 
 
 class Outbox:

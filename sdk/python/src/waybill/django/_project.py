@@ -1,6 +1,6 @@
 """The application and the queues that one entry of `TASKS` describes."""
 
-from __future__ import annotations
+from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import os
 from typing import Any

@@ -1,6 +1,6 @@
 """Django's results and their ids, derived from the status of a message."""
 
-from __future__ import annotations
+from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import base64
 import contextlib
@@ -10,7 +10,7 @@ import json
 import re
 import uuid
 from collections.abc import Mapping
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from django.conf import settings
@@ -131,7 +131,7 @@ def _time_of(message_id: uuid.UUID) -> datetime | None:
         return None
     milliseconds = int.from_bytes(message_id.bytes[:6], "big")
     try:
-        return datetime.fromtimestamp(milliseconds / 1000, timezone.utc)
+        return datetime.fromtimestamp(milliseconds / 1000, UTC)
     except ValueError:  # a visitor can make up an id
         return None
 

@@ -1,7 +1,5 @@
 """The Python part of the application of values_test.go."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import struct
@@ -9,7 +7,7 @@ import struct
 import waybill
 
 app = waybill.App("values")
-EPOCH = datetime.datetime.fromtimestamp(0, datetime.timezone.utc)
+EPOCH = datetime.datetime.fromtimestamp(0, datetime.UTC)
 
 
 @dataclasses.dataclass
