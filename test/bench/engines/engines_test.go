@@ -26,7 +26,7 @@ var items = flag.Int("items", 1000, "number of items to which each measured run 
 const restateServer = "@restatedev/restate-server@1.8.1"
 
 var (
-	pythonPackages = []string{"dbos==3.4.0", "httpx==0.28.1", "hypercorn==0.18.0", "restate-sdk==1.2.0"}
+	pythonPackages = []string{"dbos==3.9.0", "httpx==0.29.0", "hypercorn==0.18.0", "restate-sdk==1.5.5"}
 	processes      = runtime.NumCPU() // the number of handler processes of each system
 	workerReady    = regexp.MustCompile("worker is ready")
 )
