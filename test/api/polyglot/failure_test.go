@@ -87,8 +87,17 @@ func TestTypeScript_FetchFailuresAreLoggedAndHaveDistinctCauses(t *testing.T) {
 	if len(reply.Causes) != 6 {
 		t.Errorf("got the causes %+v, want three for each function", reply.Causes)
 	}
-	letter, err := mesh.Call(t.Context(), nc, wire.OpDLQShow, wire.DLQShowRequest{MessageID: reply.Causes[0].Sample.MessageID})
-	if err != nil || !strings.Contains(letter.Stack, "fetch_failures.mjs") || !strings.Contains(letter.Stack, "caused by") {
-		t.Errorf("got the stack %q and %v, want the handler's frame and the cause", letter.Stack, err)
+	withFrame := 0
+	for _, cause := range reply.Causes {
+		letter, err := mesh.Call(t.Context(), nc, wire.OpDLQShow, wire.DLQShowRequest{MessageID: cause.Sample.MessageID})
+		if err != nil || !strings.Contains(letter.Stack, "caused by") {
+			t.Fatalf("got the dead letter %+v and %v, want a stack with the cause", letter, err)
+		}
+		if strings.Contains(letter.Stack, "fetch_failures.mjs") {
+			withFrame++
+		}
+	}
+	if withFrame < 3 {
+		t.Errorf("got %d stacks with the handler's frame, want at least the three of the second function", withFrame)
 	}
 }
