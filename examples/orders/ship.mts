@@ -1,17 +1,8 @@
 // The last stage of the pipeline. It ships to the countries in $COUNTRIES, and dead-letters all other orders.
+// waybill-worker exports its spans as the OTEL_ variables configure.
 
-import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-proto";
-import { resourceFromAttributes } from "@opentelemetry/resources";
-import { BatchSpanProcessor, NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { createApp, RejectError } from "@waybill-mq/client";
 import { z } from "zod";
-
-if (process.env.OTEL_EXPORTER_OTLP_ENDPOINT) {
-  new NodeTracerProvider({
-    resource: resourceFromAttributes({ "service.name": "shipping" }),
-    spanProcessors: [new BatchSpanProcessor(new OTLPTraceExporter())],
-  }).register();
-}
 
 const countries = process.env.COUNTRIES?.split(",") ?? [];
 

@@ -1,5 +1,5 @@
 name: Set up the tests
-description: Install Node.js and micromamba in the golang container, and restore the caches.
+description: Install Node.js, micromamba and Python in the golang container, and restore the caches.
 
 runs:
   using: composite
@@ -8,10 +8,18 @@ runs:
       shell: bash
     - uses: actions/setup-node@v7
       with:
-        node-version: 20
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
+    # actions/setup-python has no builds for Debian. 3.15 is LatestPython in test/harness/python.go.
+    - run: |
+        for version in 3.15 "$(cat .python-version)"; do
+          micromamba create --yes --quiet --prefix "/opt/python$version" --channel conda-forge "python=$version"
+          ln -sf "/opt/python$version/bin/python$version" /usr/local/bin/
+        done
+        ln -sf "python$version" /usr/local/bin/python3
+      shell: bash
     # Brokers are not cached, because they depend on system packages that a new container lacks. The key includes the
     # job, so that a part that compiles little does not become the gate's cache.
     - uses: actions/cache@v6

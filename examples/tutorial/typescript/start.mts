@@ -1,6 +1,6 @@
 import { readFileSync } from "node:fs";
 import { RunError } from "@waybill-mq/client";
-import { app, split, total } from "./wordcount.mjs";
+import { app, split, total } from "./wordcount.mts";
 
 const [execution, ...files] = process.argv.slice(2);
 const texts = files.map((file) => readFileSync(file, "utf8"));

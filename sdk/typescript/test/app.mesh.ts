@@ -10,7 +10,6 @@ import { z } from "zod";
 import { Consumer } from "../src/client/consumer.js";
 import { type App, type AppOptions, createApp, type JobContext } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { deferred } from "../src/wire/async.js";
 import { LocalExecutor } from "../src/worker/local-executor.js";
 import { handlersOf } from "../src/worker/placement.js";
 import { until } from "./worker-process.js";
@@ -37,7 +36,7 @@ async function startWorker(t: TestContext, app: App, concurrency = 10) {
 }
 
 test("an old worker hands a new parameter back without an attempt, and warns once", async (t) => {
-  const warned = deferred();
+  const warned = Promise.withResolvers<void>();
   const warn = t.mock.fn((_message: string, _fields?: Record<string, unknown>) => warned.resolve());
   const [old, current] = [newApp(t, "rolling", { logger: { ...logger, warn } }), newApp(t, "rolling")];
   const options = { ...kept, maxRetries: 1 };
@@ -155,7 +154,7 @@ test("a worker starts a backlog by priority", async (t) => {
 test("a saturated worker starts the jobs of different functions by priority", async (t) => {
   const app = newApp(t, "saturated");
   const started: string[] = [];
-  const end = deferred();
+  const end = Promise.withResolvers<void>();
   const handler = (_: object, { name }: JobContext) => {
     started.push(name);
     return end.promise;
@@ -174,7 +173,7 @@ test("a saturated worker starts the jobs of different functions by priority", as
 
 test("a job goes straight to the idle worker while the others run another function", async (t) => {
   const app = newApp(t, "busy");
-  const end = deferred();
+  const end = Promise.withResolvers<void>();
   t.after(() => end.resolve());
   const wait = t.mock.fn(() => end.promise);
   const [slow, quick] = [app.job("slow", kept, wait), app.job("quick", kept, () => {})];
@@ -238,7 +237,11 @@ test("applications do not take each other's messages", async (t) => {
 
 test("a batch, an end job and an unawaited job create their queues", async (t) => {
   const app = newApp(t, "early");
-  const ran = Object.entries({ batch: deferred(), end: deferred(), unawaited: deferred() });
+  const ran = Object.entries({
+    batch: Promise.withResolvers<void>(),
+    end: Promise.withResolvers<void>(),
+    unawaited: Promise.withResolvers<void>(),
+  });
   const [batch, end, unawaited] = ran.map(([name, run]) => app.job(name, {}, () => run.resolve()));
   const client = await app.client();
   await client.publishMany([batch!.message({})]);

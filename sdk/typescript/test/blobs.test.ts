@@ -10,7 +10,6 @@ import { Blobs } from "../src/application/blobs.js";
 import { LazyAbort, ReceivedDelivery } from "../src/client/delivery.js";
 import { UploadOrder } from "../src/client/upload-order.js";
 import { createApp, publishTx } from "../src/index.js";
-import { deferred } from "../src/wire/async.js";
 import { sha256 } from "../src/wire/packed.js";
 import { deliver, wireDelivery } from "./deliver.js";
 import { temporaryPath } from "./worker-process.js";
@@ -146,7 +145,7 @@ test("a transaction inserts the reference after the upload", async (t) => {
 
 test("an upload delays only the later publishes to its destination", async () => {
   const order = new UploadOrder();
-  const slow = deferred();
+  const slow = Promise.withResolvers<void>();
   const sent: string[] = [];
   const send = (to: string, name: string, upload?: Promise<void>) =>
     order.send([to], upload, async () => sent.push(name));

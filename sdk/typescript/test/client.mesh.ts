@@ -16,7 +16,6 @@ import {
   topic,
 } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { deferred } from "../src/wire/async.js";
 
 const logger = { debug() {}, info() {}, warn() {}, error() {} };
 const mesh = await startMesh();
@@ -61,7 +60,7 @@ test("a dead job reports its error", async () => {
 });
 
 test("a running job shows its progress, outlasts a wait, and can be cancelled", async () => {
-  const [started, aborted] = [deferred(), deferred<unknown>()];
+  const [started, aborted] = [Promise.withResolvers<void>(), Promise.withResolvers<unknown>()];
   await worker.handle("default", "hold", async (_, { job, signal }) => {
     job?.setProgress({ done: 1 });
     started.resolve();
@@ -96,7 +95,7 @@ test("a call fails if its handler returns a failure, and uses the client's codec
 });
 
 test("the log of a failed delivery names its execution", async (t) => {
-  const logged = deferred<Record<string, unknown> | undefined>();
+  const logged = Promise.withResolvers<Record<string, unknown> | undefined>();
   const client = await connect(mesh.url, { logger: { ...logger, warn: (_, fields) => logged.resolve(fields) } });
   t.after(() => client.close());
   await client.work("logged", "step", () => Promise.reject(new RejectError("no such month")));
@@ -110,7 +109,7 @@ test("a carriage return in a reply subject does not disturb the connection", asy
   const raw = createConnection(Number(new URL(mesh.url).port), "127.0.0.1");
   t.after(() => raw.destroy());
   t.after(() => client.close());
-  const called = deferred<unknown>();
+  const called = Promise.withResolvers<unknown>();
   await client.handle("default", "raw", (input) => called.resolve(input));
   raw.write('CONNECT {"verbose":false}\r\nPUB wb.v1.fn.default.raw _CALL.a.x\ry 1\r\n7\r\n');
   assert.equal(await called.promise, 7);

@@ -12,7 +12,7 @@ import { LoopMonitor } from "../src/client/loop-monitor.js";
 import { Revalidator } from "../src/client/revalidator.js";
 import { Scheduler } from "../src/client/scheduler.js";
 import { Tracker } from "../src/client/tracker.js";
-import { deferred, Tasks } from "../src/wire/async.js";
+import { Tasks } from "../src/wire/async.js";
 import { RejectError, RetryAfterError, SnoozeError } from "../src/wire/errors.js";
 import type { WireDelivery } from "../src/wire/frames.js";
 import { Tracing } from "../src/wire/tracing.js";
@@ -224,7 +224,7 @@ test("every copy of an acknowledgment has the result, or its size", async () => 
 
 test("progress is throttled, includes the latest value, and ends with the handler", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
-  const [started, end] = [deferred<Delivery>(), deferred()];
+  const [started, end] = [Promise.withResolvers<Delivery>(), Promise.withResolvers<void>()];
   const { fake, deliver } = setUp((delivery) => {
     started.resolve(delivery);
     return end.promise;
@@ -272,7 +272,7 @@ function setUpFlow(t: TestContext, handler: Handler, concurrency: number | "unse
 }
 
 test("a surplus is declined, and the routers take turns", async (t) => {
-  const end = deferred();
+  const end = Promise.withResolvers<void>();
   const { deliver, expect } = setUpFlow(t, () => end.promise, 1);
   for (const token of "ab") deliver(token);
   await expect("");
@@ -311,7 +311,7 @@ test("a handler that blocks receives one delivery at a time", async (t) => {
 });
 
 test("a late handler is reported as overdue once, and then as timed out", async (t) => {
-  const end = deferred();
+  const end = Promise.withResolvers<void>();
   const advance = () => {
     now += 50;
   };
@@ -327,7 +327,7 @@ test("a late handler is reported as overdue once, and then as timed out", async 
 });
 
 test("a handler that ignores its timeout keeps its slot until it ends", async (t) => {
-  const end = deferred();
+  const end = Promise.withResolvers<void>();
   const { deliver, expect } = setUpFlow(t, ({ id }) => id === "a" && end.promise, 1);
   deliver("a", 500);
   await expect("");
@@ -475,7 +475,7 @@ for (const [isFlushed, wantStarted, wantSent] of [
   test(`a reported start needs a slot and a flush, and is not overtaken (flushed: ${isFlushed})`, async (t) => {
     const { handler, started } = gatedHandler();
     const { deliverWith, expect, fake } = setUpFlow(t, handler, 2);
-    const flush = deferred<boolean>();
+    const flush = Promise.withResolvers<boolean>();
     fake.flush = () => flush.promise;
     for (const token of "abc") deliverWith(token, { reportsStart: token !== "b" });
     await expect("started:a");

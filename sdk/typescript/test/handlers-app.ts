@@ -4,14 +4,17 @@ import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, writeSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import { trace } from "@opentelemetry/api";
+import { context, trace } from "@opentelemetry/api";
 import { createApp, logFields } from "../src/index.js";
 
 if (process.env.OWN_PROVIDER) {
-  const { BatchSpanProcessor, NodeTracerProvider } = await import("@opentelemetry/sdk-trace-node");
+  const { AsyncLocalStorageContextManager } = await import("@opentelemetry/context-async-hooks");
+  const { BatchSpanProcessor, TracerProvider } = await import("@opentelemetry/sdk-trace");
   const { OTLPTraceExporter } = await import("@opentelemetry/exporter-trace-otlp-http");
   const exporter = new OTLPTraceExporter({ url: `${process.env.OTEL_EXPORTER_OTLP_ENDPOINT}/own` });
-  new NodeTracerProvider({ spanProcessors: [new BatchSpanProcessor(exporter)] }).register();
+  const processor = new BatchSpanProcessor({ exporter, scheduledDelayMillis: 600_000 }); // exports only when flushed
+  trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [processor] }));
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 }
 
 export const app = createApp("real");
@@ -52,7 +55,7 @@ const hangs = {
     await setTimeout(600_000, undefined, { signal });
   },
   spin(ms: number) {
-    for (const end = Date.now() + ms; Date.now() < end; );
+    for (const end = Date.now() + ms; Date.now() < end;);
   },
   execute(ms: number) {
     try {

@@ -4,13 +4,12 @@ import { setImmediate } from "node:timers/promises";
 import { LazyAbort } from "../src/client/delivery.js";
 import type { Control } from "../src/client/invoke.js";
 import { createApp } from "../src/index.js";
-import { deferred } from "../src/wire/async.js";
 import type { WireDelivery } from "../src/wire/frames.js";
 import { Runner } from "../src/worker/runner.js";
 
 test("the stack of a waiting handler has only its own pending calls, and reading it changes no promise", async (t) => {
   const app = createApp("shop");
-  const [reply, waiting] = [deferred<number>(), deferred()];
+  const [reply, waiting] = [Promise.withResolvers<number>(), Promise.withResolvers<void>()];
   async function finishedCall() {
     await null;
   }

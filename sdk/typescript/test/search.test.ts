@@ -11,6 +11,7 @@ test("a load balancer is dialed first until it leads to a minority", () => {
   assert.equal(membership.rank(["balancer"], "balancer")[0], "balancer");
   assert.deepEqual(membership.rank(["a", "b"], "a"), ["b", "c", "a"]);
   membership.leave();
+  membership.observe([]); // the greeting of a TLS connection
   membership.observe(["a"]);
   assert.deepEqual(membership.rank(["balancer"], "balancer").slice(0, 2).sort(), ["b", "c"]);
 });

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
+import * as sdk from "@opentelemetry/sdk-trace";
 import { createApp } from "../src/index.js";
 import { exporterPackageOf, exportSpans } from "../src/worker/telemetry.js";
+import { batchOptions, providerOptions } from "../src/worker/telemetry-options.js";
 
 const endpoint = { OTEL_EXPORTER_OTLP_ENDPOINT: "http://127.0.0.1:1" };
 
@@ -18,6 +20,24 @@ test("the standard variables select the exporter", () => {
     assert.equal(exporterPackageOf(env), want && `@opentelemetry/exporter-trace-otlp-${want}`);
   }
   assert.throws(() => exporterPackageOf({ OTEL_TRACES_EXPORTER: "zipkin" }), /OTEL_TRACES_EXPORTER "zipkin"/);
+});
+
+test("the standard variables select the sampler", () => {
+  for (const [OTEL_TRACES_SAMPLER, OTEL_TRACES_SAMPLER_ARG, want] of [
+    [undefined, undefined, /^ParentBased{root=AlwaysOnSampler/],
+    ["unknown", "0.1", /^ParentBased{root=AlwaysOnSampler/],
+    ["always_off", undefined, /^AlwaysOffSampler/],
+    ["traceidratio", "", /^TraceIdRatioBased\{1}/],
+    ["parentbased_traceidratio", "0.1", /^ParentBased{root=TraceIdRatioBased{0.1}/],
+  ] as const) {
+    assert.match(String(providerOptions(sdk, { OTEL_TRACES_SAMPLER, OTEL_TRACES_SAMPLER_ARG }).sampler), want);
+  }
+});
+
+test("the standard variables set limits, unless they are invalid", () => {
+  const env = { OTEL_ATTRIBUTE_COUNT_LIMIT: "0", OTEL_BSP_MAX_QUEUE_SIZE: "9", OTEL_BSP_SCHEDULE_DELAY: "soon" };
+  assert.deepEqual(providerOptions(sdk, env).spanLimits, { attributeCountLimit: 0 });
+  assert.deepEqual(batchOptions(env), { maxQueueSize: 9 });
 });
 
 test("the warning names exactly the missing packages", (t) => {

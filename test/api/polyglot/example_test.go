@@ -96,7 +96,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	billing := harness.Program(t, "billing", withEnv(python))
 	shipTo := func(countries string) *harness.Process {
 		worker := filepath.Join(filepath.Dir(e.shipping), "..", "src", "worker-command.js")
-		return harness.Program(t, "shipping", withEnv(exec.Command("node", worker, e.shipping), "COUNTRIES="+countries))
+		return harness.Program(t, "shipping", withEnv(exec.Command("node", worker, e.shipping), "COUNTRIES="+countries, "OTEL_SERVICE_NAME=shipping"))
 	}
 	shipping := shipTo("DE,FR")
 

@@ -25,7 +25,7 @@ type nodeProject struct {
 // newNodeProject returns the directory dir of a copy of the repository, so that the checkout stays unchanged.
 func newNodeProject(t *testing.T, dir string, files map[string][]byte) *nodeProject {
 	t.Helper()
-	harness.TypeScriptModules(t) // installs Node.js and fills npm's cache
+	harness.TypeScriptModules(t) // fills npm's cache
 	clone := t.TempDir()
 	harness.WriteFiles(t, filepath.Join(clone, "sdk", "typescript"), harness.TypeScriptSources(t))
 	harness.WriteFiles(t, filepath.Join(clone, dir), files)
@@ -108,7 +108,7 @@ func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
 // checkNodeHosts uses the installed archive in the ways that the quick start, an ES module, does not.
 func checkNodeHosts(t *testing.T, p *nodeProject) {
 	t.Helper()
-	tools := filepath.Join(harness.NodeModules(t, "@arethetypeswrong/cli@0.18.5", "esbuild@0.28.2"), "node_modules", ".bin")
+	tools := filepath.Join(harness.NodeModules(t, "@arethetypeswrong/cli@0.18.6", "esbuild@0.28.2"), "node_modules", ".bin")
 	runToEnd(t, p.shell(`"$TOOLS/attw" --no-definitely-typed ./*.tgz`, "TOOLS="+tools))
 	for output, build := range map[string]string{
 		"./app.cjs":    "npx tsc --strict --target es2022 --lib es2023,dom --types node --module commonjs app.cts",

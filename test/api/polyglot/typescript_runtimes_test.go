@@ -34,12 +34,12 @@ func TestTypeScript_RunsOnOtherRuntimesAndInBundles(t *testing.T) {
 		}
 	}
 	build(t, `(cd "$WAYBILL/sdk/typescript" && npm install && npm pack --pack-destination "$OLDPWD")
-npm install --ignore-scripts ./*.tgz @aws-sdk/client-s3@3.1200.0 esbuild@0.28.2 next@16.5.3 react@19.3.1 react-dom@19.3.1`)
+npm install --ignore-scripts ./*.tgz @aws-sdk/client-s3@3.1203.0 esbuild@0.28.2 next@16.5.3 react@19.3.1 react-dom@19.3.1`)
 	p.env = append(p.env, "WAYBILL_NATS="+harness.Start(t).URL)
 
 	for _, runtime := range []struct{ name, version, platformPackages, flags string }{
 		{"bun", "1.5.0", "@oven/*/bin", ""},
-		{"deno", "2.9.6", "@deno/*", " run --allow-all"},
+		{"deno", "2.9.10", "@deno/*", " run --allow-all"},
 	} {
 		for _, mode := range []string{"--concurrency=1", "--in-process"} {
 			t.Run(runtime.name+mode, func(t *testing.T) {

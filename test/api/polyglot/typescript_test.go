@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/repo"
@@ -63,4 +64,23 @@ func TestTypeScript_StopsWhenCredentialsAreRevoked(t *testing.T) {
 		t.Errorf("got the error %q, want it to name the revocation", e.Error)
 	}
 	d.shutDown()
+}
+
+// nats.js discards the addresses in the greeting that precedes TLS, so the client must use a later announcement.
+func TestTypeScript_DiscoversNodesOverTLS(t *testing.T) {
+	dir := t.TempDir()
+	login := func(user string) natsauth.Options {
+		return natsauth.Options{NKey: filepath.Join(dir, user+".nk"), CA: filepath.Join(dir, "ca.pem")}
+	}
+	typescriptDriver(t) // installs the tools before the cluster starts
+	runToEnd(t, exec.Command(harness.Binary(t), "init", "--dir", dir))
+	nodes := harness.StartNodes(t, harness.NodeOptions{Secured: true, Args: []string{"--config", filepath.Join(dir, "waybill.yaml")}})
+	admin := login("admin")
+	nodes.LogIn(harness.Logins{Service: login("service"), Admin: admin})
+	nodes.AwaitReplicated()
+	l := language{"typescript", typescriptDriver}
+	d := l.start(t, nodes.All[0].URL, object{"nkey": admin.NKey, "ca": admin.CA})
+	d.work("E1", "jobs", nil)
+	nodes.All[0].Stop()
+	d.must("publish", object{"to": queue("E1", "jobs"), "data": "x"})
 }

@@ -35,7 +35,7 @@ type scenario struct {
 
 // BenchmarkBullMQ runs one round per iteration. Each round measures both systems, whose servers fsync every enqueue.
 func BenchmarkBullMQ(b *testing.B) {
-	program := harness.TypeScript(b, "testdata/bench.ts", "bullmq@6.9.0", "ioredis@5.8.2")
+	program := harness.TypeScript(b, "testdata/bench.ts", "bullmq@6.9.14", "ioredis@6.2.0")
 	for _, s := range []scenario{
 		{Workload: "jobs", Isolation: "process", Concurrency: 8},
 		{Workload: "jobs", Isolation: "none", Concurrency: 100},

@@ -48,7 +48,7 @@ func BenchmarkSDKs(b *testing.B) {
 		compare(b, func(arg string) *exec.Cmd { return harness.PythonSDK(b, "testdata/bench.py", arg) })
 	})
 	b.Run("typescript", func(b *testing.B) {
-		program := harness.TypeScript(b, "testdata/bench.ts", "@nats-io/jetstream@3.4.0")
+		program := harness.TypeScript(b, "testdata/bench.ts", "@nats-io/jetstream@3.5.0")
 		compare(b, func(arg string) *exec.Cmd { return exec.CommandContext(b.Context(), "node", program, arg) })
 	})
 }

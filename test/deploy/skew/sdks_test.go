@@ -77,9 +77,9 @@ func TestSDKs_KeepPublicNames(t *testing.T) {
 // publicNames lists the API of an SDK in the directory sdks.
 func publicNames(t *testing.T, sdks, language string) []string {
 	t.Helper()
-	t.Setenv(harness.SDKsVariable, sdks)
 	var cmd *exec.Cmd
 	if language == "python" {
+		t.Setenv(harness.SDKsVariable, sdks)
 		cmd = harness.PythonSDK(t, "testdata/public_names.py")
 	} else {
 		cmd = exec.CommandContext(t.Context(), "node", "testdata/public-names.cjs", filepath.Join(sdks, "typescript", "src", "index.ts"))

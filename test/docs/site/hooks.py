@@ -201,8 +201,10 @@ def python_api():
 def typescript_api():
     with tempfile.TemporaryDirectory(dir=TOOLS) as work:  # below the dependencies, and outside the checkout
         shutil.copytree(ROOT / "sdk/typescript/src", f"{work}/src")
-        for name in ("package.json", "tsconfig.json"):
-            shutil.copy(ROOT / "sdk/typescript" / name, work)
+        shutil.copy(ROOT / "sdk/typescript/package.json", work)
+        # TypeDoc needs TypeScript 6, which does not know ES2026. typedoc.json skips its type check for the same reason.
+        tsconfig = (ROOT / "sdk/typescript/tsconfig.json").read_text("utf-8")
+        Path(work, "tsconfig.json").write_text(tsconfig.replace("ES2026", "ESNext"), "utf-8")
         entry_points = [f"src/{name}.ts" for name in TYPESCRIPT_MODULES]
         run(TOOLS / "node_modules/.bin/typedoc", "--options", ROOT / "test/docs/site/typedoc.json", "--tsconfig", "tsconfig.json",
             "--out", "out", *entry_points, cwd=work)

@@ -17,7 +17,7 @@ import (
 )
 
 func TestSite_WorksInBrowser(t *testing.T) {
-	modules := harness.NodeModules(t, "playwright-core@1.66.1", "axe-core@4.14.1")
+	modules := harness.NodeModules(t, "playwright-core@1.66.1", "axe-core@4.14.2")
 	dir := t.TempDir()
 	server := httptest.NewServer(http.FileServer(http.Dir(dir)))
 	defer server.Close()

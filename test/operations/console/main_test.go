@@ -37,7 +37,7 @@ func startMesh(t *testing.T, configure ...func(*up.Options)) *up.Mesh {
 // browse runs a script against the console at url. The env entries have the form NAME=VALUE.
 func browse(t *testing.T, script, url string, env ...string) {
 	t.Helper()
-	modules := harness.NodeModules(t, "playwright-core@1.66.1", "axe-core@4.14.1")
+	modules := harness.NodeModules(t, "playwright-core@1.66.1", "axe-core@4.14.2")
 	env = append(env, "CONSOLE_URL="+url, "CHROMIUM="+harness.Chromium(t), "NODE_PATH="+filepath.Join(modules, "node_modules"))
 	ctx, cancel := context.WithTimeout(t.Context(), 3*harness.Timeout)
 	defer cancel()

@@ -62,10 +62,8 @@ export class Results<T = unknown> implements AsyncIterable<T> {
   }
 
   /** Resolves with all results, which must fit into memory. */
-  async toArray(): Promise<T[]> {
-    const values: T[] = [];
-    for await (const value of this) values.push(value);
-    return values;
+  toArray(): Promise<T[]> {
+    return Array.fromAsync(this);
   }
 
   async *#select<R>({ name, spec }: ResultSource<R>): AsyncGenerator<NonNullable<R>> {

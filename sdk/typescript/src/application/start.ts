@@ -130,7 +130,7 @@ function packItems(execution: string, inputs: readonly BoundStage[]) {
     return {
       ...packed,
       to,
-      wire: { route: spec.fullName, data: Buffer.from(packed.data).toString("base64"), headers },
+      wire: { route: spec.fullName, data: packed.data.toBase64(), headers },
     };
   });
 }

@@ -85,7 +85,7 @@ export function writeJson(value: unknown): string {
   // These two forms keep a receiver from reading the number as an integer.
   if (Object.is(value, -0)) return "-0.0";
   if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return value.toExponential();
-  if (types.isUint8Array(value)) return `"${base64Of(value)}"`;
+  if (types.isUint8Array(value)) return `"${value.toBase64()}"`;
   if (isList(value)) return `[${value.map(writeJson).join(",")}]`;
   if (!isRecord(value)) return JSON.stringify(value);
   const fields = Object.entries(value).filter(([, member]) => member !== undefined);
@@ -159,7 +159,7 @@ function isRestored(json: unknown, value: unknown): boolean {
   if (typeof json === "bigint" && Number.isSafeInteger(value)) return false; // JSON has lost the sender's type
   if (isInteger(json) && isInteger(value)) return typeof json !== typeof value && BigInt(json) === BigInt(value);
   if (typeof json !== "string") return false;
-  if (types.isUint8Array(value)) return base64Of(value) === json;
+  if (types.isUint8Array(value)) return value.toBase64() === json;
   const localTime = rfc3339.exec(json)?.[1];
   if (!localTime || !types.isDate(value) || Date.parse(json) !== value.getTime()) return false;
   return new Date(`${localTime}Z`).toISOString().startsWith(localTime); // Date.parse turns February 30 into March
@@ -194,8 +194,4 @@ function isRecord(value: unknown): value is Fields {
 function typeOf(value: unknown): string {
   if (value === null) return "null";
   return (typeof value === "object" && Object.getPrototypeOf(value)?.constructor?.name) || typeof value;
-}
-
-function base64Of(bytes: Uint8Array): string {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
 }

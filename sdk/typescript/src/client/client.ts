@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { basename } from "node:path";
 import { headers as newHeaders } from "@nats-io/transport-node";
-import { completes, deferred, type Limit, limitOf } from "../wire/async.js";
+import { completes, type Limit, limitOf } from "../wire/async.js";
 import { keyFileUser } from "../wire/auth.js";
 import { encodeWith, nativeCodec } from "../wire/codec.js";
 import { Connection, localUser } from "../wire/connection.js";
@@ -146,7 +146,7 @@ export class Client {
   readonly #declarer: Declarer;
   readonly #uploads = new UploadOrder();
   readonly #session: Session;
-  readonly #closed = deferred<WaybillError | undefined>();
+  readonly #closed = Promise.withResolvers<WaybillError | undefined>();
   #closing: Promise<void> | undefined;
   #isFlushing = false; // set once close waits for the pending publishes
 

@@ -1,4 +1,4 @@
-import { type Deferred, deferred, type Limit, limitOf, within } from "../wire/async.js";
+import { type Limit, limitOf, within } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { type ErrorCode, WaybillError } from "../wire/errors.js";
 import type { DeclaredQueue } from "../wire/message.js";
@@ -13,9 +13,9 @@ export class Declarer {
   // The keys of these three collections are queue names.
   readonly #declared = new Set<string>();
   readonly #requests = new Map<string, Promise<unknown>>();
-  readonly #waiting = new Map<string, Deferred<void>[]>(); // the publishes behind a queue's first one
+  readonly #waiting = new Map<string, PromiseWithResolvers<void>[]>(); // the publishes behind a queue's first one
   #pending = 0;
-  #idle: Deferred<void> | undefined;
+  #idle: PromiseWithResolvers<void> | undefined;
 
   constructor(private readonly connection: Connection) {}
 
@@ -57,7 +57,7 @@ export class Declarer {
 
   /** Returns a promise for the end of the pending publishes, or undefined if there are none. */
   idle(): Promise<void> | undefined {
-    this.#idle = this.#pending > 0 ? deferred() : undefined;
+    this.#idle = this.#pending > 0 ? Promise.withResolvers() : undefined;
     return this.#idle?.promise;
   }
 
@@ -91,8 +91,8 @@ export class Declarer {
   }
 }
 
-function waitForTurn(waiting: Deferred<void>[], queue: DeclaredQueue, limit: Limit): Promise<void> {
-  const turn = deferred();
+function waitForTurn(waiting: PromiseWithResolvers<void>[], queue: DeclaredQueue, limit: Limit): Promise<void> {
+  const turn = Promise.withResolvers<void>();
   waiting.push(turn);
   within(turn.promise, limit, () => unconfirmed(queue)).catch(turn.reject);
   return turn.promise;

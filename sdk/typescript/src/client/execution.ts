@@ -30,7 +30,7 @@ function packFinal(execution: string, message: NonNullable<CloseExecutionOptions
   const packed = packPayload(to, message.data, "final");
   const prefix = `${queuePrefix}${execution}/`;
   if (!to.name.startsWith(prefix)) throw invalidArgs(`invalid final stage ${to.name}: use a route of ${execution}`);
-  const data = Buffer.from(packed.data).toString("base64");
+  const data = packed.data.toBase64();
   return { ...packed, to, wire: { route: to.name.slice(prefix.length), data, headers: headerRecord(to, message) } };
 }
 

@@ -1,6 +1,5 @@
 // Calls a handler, in this process or in one of a worker's pool, and converts its end to a settlement.
 
-import { types } from "node:util";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import { errorText, RejectError, truncate } from "../wire/errors.js";
 import { encodeFollowUps, FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
@@ -28,7 +27,7 @@ export function resultOf(output: unknown): unknown {
   if (output === undefined || output === ACKNOWLEDGED) return undefined;
   if (output === FAILED) throw new Error("the handler returned FAILED");
   if (output === REJECTED) throw new RejectError("the handler returned REJECTED");
-  if (output instanceof Error || types.isNativeError(output)) throw output;
+  if (output instanceof Error || Error.isError(output)) throw output;
   return output;
 }
 

@@ -1,10 +1,10 @@
-import { completes, type Deferred, deferred, Queue } from "../wire/async.js";
+import { completes, Queue } from "../wire/async.js";
 
 const cancelGraceMs = 5000;
 
 /** The items whose handlers have not ended. */
 export class Running<T> extends Set<T> {
-  #idle: Deferred<void> | undefined;
+  #idle: PromiseWithResolvers<void> | undefined;
 
   finish(item: T): void {
     this.delete(item);
@@ -17,7 +17,7 @@ export class Running<T> extends Set<T> {
    */
   async drain(timeoutMs: number, signal: AbortSignal | undefined, abort: (item: T) => void): Promise<boolean> {
     if (this.size === 0) return true;
-    this.#idle = deferred();
+    this.#idle = Promise.withResolvers();
     const { promise } = this.#idle;
     if (await completes(promise, timeoutMs, signal)) return true;
     for (const item of this) abort(item);

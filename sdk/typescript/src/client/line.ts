@@ -53,7 +53,7 @@ export class Line implements Startable {
 
   /** Whether hung handlers occupy all slots of some limit. */
   get isHung(): boolean {
-    return [...this.#owners.keys()].some(({ limits }) => limits.some((limit) => limit.isHung));
+    return this.#owners.keys().some(({ limits }) => limits.some((limit) => limit.isHung));
   }
 
   add(owner: LineOwner): void {

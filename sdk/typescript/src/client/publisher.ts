@@ -7,7 +7,7 @@
 
 import { randomBytes } from "node:crypto";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
-import { completes, type Deferred, deferred, Queue } from "../wire/async.js";
+import { completes, Queue } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { clientClosed, isTransient, WaybillError } from "../wire/errors.js";
 import { type Destination, handleOf } from "../wire/message.js";
@@ -144,7 +144,7 @@ export class Publisher {
   #sweeper: NodeJS.Timeout | undefined;
   #refresh: Promise<void> | undefined;
   #refreshedAt = -Infinity;
-  #closing: Deferred<void> | undefined; // resolved when no call is left
+  #closing: PromiseWithResolvers<void> | undefined; // resolved when no call is left
 
   /** name, if set, appears as the publisher in the history of each message. */
   constructor(
@@ -182,7 +182,7 @@ export class Publisher {
 
   /** Rejects new publishes, and waits for the pending ones until the signal aborts. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    this.#closing = deferred();
+    this.#closing = Promise.withResolvers();
     if (this.#calls.size > 0) await completes(this.#closing.promise, Infinity, signal);
     this.#failAll(clientClosed());
     clearInterval(this.#sweeper);
@@ -343,7 +343,7 @@ export class Publisher {
   /** Fails the calls that are out of time or were aborted, and probes the pipelines that make no progress. */
   #sweep(): void {
     const now = performance.now();
-    // Signals are polled, because a listener per publish is slow, and Node warns about more than ten on one signal.
+    // Signals are polled, because a listener per publish is slow.
     for (const call of this.#calls.values()) {
       const isHopeless = !call.isUnanswered && !call.canSend(now);
       if (isHopeless || now >= call.deadline || call.message.signal?.aborted) this.#abandon(call);

@@ -340,7 +340,7 @@ export class Session implements Runtime {
     const { connection } = this;
     const { signal } = this.#stopping;
     const isWanted = () => !signal.aborted && connection.isOnline; // a reconnect starts a new renewal
-    for (let waitMs = minRegisterBackoffMs; this.#needsRenewal && isWanted(); ) {
+    for (let waitMs = minRegisterBackoffMs; this.#needsRenewal && isWanted();) {
       this.#needsRenewal = false;
       // Each attempt sends one request, because a whole fleet may be registering. A cluster can lose it with a node.
       const { min, max } = renewalTimeoutMs;

@@ -1,4 +1,4 @@
-import { type Deferred, deferred, limitOf, within } from "../wire/async.js";
+import { limitOf, within } from "../wire/async.js";
 import { WaybillError } from "../wire/errors.js";
 import { queuePrefix, topicPrefix } from "../wire/names.js";
 import * as is from "../wire/validate.js";
@@ -46,7 +46,7 @@ export class Subscription implements Worker, Member {
   readonly key: string;
   readonly consumer: Consumer;
   id = "";
-  #registration: Deferred<void> | undefined; // set while the subscription is not registered
+  #registration: PromiseWithResolvers<void> | undefined; // set while the subscription is not registered
   readonly #removeListener: () => void;
   #drained: Promise<void> | undefined;
   #stopped: Promise<void> | undefined;
@@ -81,7 +81,10 @@ export class Subscription implements Worker, Member {
       { source, origin: spec, concurrency: spec.concurrency, isFifo: spec.type === "fifo" },
       { handler },
     );
-    this.#removeListener = session.connection.on("disconnected", () => (this.#registration ??= deferred()));
+    this.#removeListener = session.connection.on(
+      "disconnected",
+      () => (this.#registration ??= Promise.withResolvers()),
+    );
   }
 
   get observerId(): string | undefined {
@@ -94,7 +97,7 @@ export class Subscription implements Worker, Member {
 
   onRegistered(result: string | WaybillError): void {
     if (typeof result !== "string") {
-      this.#registration ??= deferred();
+      this.#registration ??= Promise.withResolvers();
       return;
     }
     this.id = result;

@@ -8,24 +8,9 @@ export function limitOf(timeoutMs: number, signal?: AbortSignal): Limit {
   return { deadline: performance.now() + timeoutMs, signal };
 }
 
-export interface Deferred<T> {
-  promise: Promise<T>;
-  resolve(value: T): void;
-  reject(error: unknown): void;
-}
-
-export function deferred<T = void>(): Deferred<T> {
-  const result = {} as Deferred<T>;
-  result.promise = new Promise((resolve, reject) => {
-    result.resolve = resolve;
-    result.reject = reject;
-  });
-  return result;
-}
-
 /** Returns the result of promise, unless the signal aborts or the deadline, which may be Infinity, passes first. */
 export async function within<T>(promise: Promise<T>, { deadline, signal }: Limit, timedOut: () => unknown): Promise<T> {
-  const stopped = deferred<never>();
+  const stopped = Promise.withResolvers<never>();
   const abort = () => stopped.reject(signal?.reason);
   const expire = () => stopped.reject(timedOut());
   const timer = deadline === Infinity ? undefined : setTimeout(expire, Math.max(deadline - performance.now(), 1));

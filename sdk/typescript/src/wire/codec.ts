@@ -1,5 +1,4 @@
 import { isUtf8 } from "node:buffer";
-import { randomUUID } from "node:crypto";
 import { errorText, invalidArgs } from "./errors.js";
 import { encodePayload, type Payload } from "./message.js";
 
@@ -16,9 +15,8 @@ export interface Codec {
   decode(data: Uint8Array): unknown;
 }
 
-const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const longNumber = new RegExp("\\d".repeat(16)); // V8 searches for this much faster than for \d{16}
-const marker = randomUUID(); // starts the strings that stand for a bigint
+const longInteger = /(?:^|[\s,:[])-?\d{16}/; // excludes fractions and most strings
 
 function textOf(data: Uint8Array): string {
   return Buffer.from(data.buffer, data.byteOffset, data.length).toString();
@@ -41,19 +39,17 @@ export const jsonCodec: Codec = {
       return nativeCodec.encode(value);
     } catch {
       // A replacer is much slower, so it is used only for a value that may contain a bigint.
-      const json = JSON.stringify(value, (_, v: unknown) => (typeof v === "bigint" ? `${marker}${v}` : v));
-      return json?.replace(new RegExp(`"${marker}(-?\\d+)"`, "g"), "$1") ?? nativeCodec.encode(value);
+      const json = JSON.stringify(value, (_, v: unknown) => (typeof v === "bigint" ? JSON.rawJSON(String(v)) : v));
+      return json ?? nativeCodec.encode(value);
     }
   },
   decode(data) {
     const text = textOf(data);
-    const value: unknown = JSON.parse(text);
-    if (!longNumber.test(text)) return value;
-    const isUnsafe = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-    const marked = text.replace(stringOrNumber, (token) => (isUnsafe(token) ? `"${marker}${token}"` : token));
-    if (marked.length === text.length) return value;
-    const isMarked = (v: unknown): v is string => typeof v === "string" && v.startsWith(marker);
-    return JSON.parse(marked, (_, v: unknown) => (isMarked(v) ? BigInt(v.slice(marker.length)) : v));
+    // A reviver is much slower, so it is used only for a text that may contain an unsafe integer.
+    if (!longNumber.test(text) || !longInteger.test(text)) return JSON.parse(text);
+    return JSON.parse(text, (_, v: unknown, { source = "" }) =>
+      !Number.isSafeInteger(v) && /^-?\d+$/.test(source) ? BigInt(source) : v,
+    );
   },
 };
 
@@ -64,7 +60,7 @@ export function toJobPayload(data: Uint8Array): Uint8Array {
   } catch {
     // It is not JSON.
   }
-  return Buffer.from(`"${Buffer.from(data).toString("base64")}"`);
+  return Buffer.from(`"${data.toBase64()}"`);
 }
 
 /** Reverses toJobPayload. */

@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { errors, type Msg, type MsgHdrs, type NatsConnection, type Subscription } from "@nats-io/transport-node";
-import { deferred, Tasks } from "./async.js";
+import { Tasks } from "./async.js";
 import { type Dialer, WithdrawnError } from "./dialer.js";
 import { clientClosed, errorText, isTransient, WaybillError } from "./errors.js";
 import { Lease } from "./lease.js";
@@ -143,7 +143,7 @@ export class Connection {
   /** Makes a round trip to NATS, which renews the lease. The result is false if the connection is down or is lost first. */
   flush(): Promise<boolean> {
     if (!this.#nc) return Promise.resolve(false);
-    const { promise, resolve } = deferred<boolean>();
+    const { promise, resolve } = Promise.withResolvers<boolean>();
     this.#flushes.add(resolve); // nats.js never settles the flushes of a closed connection
     const renew = this.lease.beginRenewal();
     this.#roundTrips.started++;
@@ -184,7 +184,7 @@ export class Connection {
         if (error) route.isDenied = true;
         else route.receive(msg);
       } catch (thrown) {
-        // An exception that reached nats.js would stop it from reading the connection.
+        // nats.js would print the exception to the console instead of the logger.
         this.log.warn("ignoring malformed message", { subject: route.subject, error: errorText(thrown) });
       }
     };
@@ -199,7 +199,7 @@ export class Connection {
   }
 
   async #run(first: NatsConnection): Promise<void> {
-    for (let nc: NatsConnection | undefined = first; nc; ) {
+    for (let nc: NatsConnection | undefined = first; nc;) {
       const cause = await this.#serve(nc);
       if (this.endError) return;
       this.log.warn("connection to the mesh lost; reconnecting", { server: this.#address, error: cause });

@@ -48,8 +48,8 @@ export class Dialer {
   }
 
   /**
-   * Throws unless a server at address sends its greeting in time. nats.js cannot abort a connection attempt and
-   * leaks its socket if the server hangs, so every attempt is preceded by this check.
+   * Throws unless a server at address sends its greeting in time. nats.js cannot abort a connection attempt, so
+   * every attempt is preceded by this check.
    */
   async probe(address: string, timeoutMs: number, signal?: AbortSignal): Promise<void> {
     const url = parseUrl(address);
@@ -90,7 +90,7 @@ export class Dialer {
     const [user, pass] = [decodeURIComponent(url.username), decodeURIComponent(url.password)];
     const tls = tlsOptions(this.auth) ?? (this.#requiresTls ? {} : undefined);
     const tlsName = certificateName(hostOf(parseUrl(address)), hostOf(url), this.auth);
-    // Without the option `host`, Node would verify the certificate of an IP address against "localhost".
+    // Node refuses an IP address as `servername`, and verifies the certificate against `host` instead.
     const identity: object = isIP(tlsName) ? { host: tlsName } : { servername: tlsName };
     return {
       servers: address,
@@ -159,8 +159,8 @@ export class Dialer {
 /**
  * Returns the name for which the certificate of host must be valid, given the configured host that it stands for.
  *
- * nats.js trusts the addresses in the greeting that precedes TLS. An attacker could add a host with a certificate from
- * a public CA there, and would then receive the credentials.
+ * An attacker could add a host with a certificate from a public CA to the greeting that precedes TLS, and would then
+ * receive the credentials. nats.js discards those addresses, but the credentials must not depend on that alone.
  */
 export function certificateName(host: string, configured: string, auth: AuthOptions): string {
   const mayBeForged = !auth.caFile && !auth.tlsFirst;
@@ -169,7 +169,7 @@ export function certificateName(host: string, configured: string, auth: AuthOpti
 
 function parseUrl(address: string): URL {
   const text = address.includes("://") ? address.trim() : `nats://${address.trim()}`;
-  const url = URL.canParse(text) ? new URL(text) : undefined;
+  const url = URL.parse(text);
   if (!url?.hostname || !["nats:", "tls:"].includes(url.protocol) || /%(?![\da-f]{2})/i.test(text)) {
     // The address is not quoted, because it may contain a password.
     throw invalidArgs("invalid address: use nats://HOST:PORT or tls://HOST:PORT, and percent-encode any credentials");

@@ -39,7 +39,8 @@ export class Membership {
     this.#announced = announced;
     this.#stableChecks = 0;
     if (announced.length >= this.members.length) this.members = announced;
-    this.#wasMinorityAtConnect ??= this.isMinority();
+    // With TLS, nats.js discards the addresses in the greeting, and the first announcement follows the login.
+    if (announced.length > 0) this.#wasMinorityAtConnect ??= this.isMinority();
   }
 
   /**

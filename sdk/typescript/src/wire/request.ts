@@ -1,5 +1,5 @@
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
-import { completes, deferred, type Limit, sleep, within } from "./async.js";
+import { completes, type Limit, sleep, within } from "./async.js";
 import type { Connection, Route } from "./connection.js";
 import { isTransient, replyError, WaybillError } from "./errors.js";
 
@@ -29,7 +29,7 @@ export async function exchange(connection: Connection, request: Request, limit: 
   limit.signal?.throwIfAborted();
   if (connection.endError) throw connection.endError;
   const { subject, repeatMs } = request;
-  const result = deferred<Msg>();
+  const result = Promise.withResolvers<Msg>();
   const route = connection.subscribe(request.reply ?? connection.newInbox(), result.resolve);
   let wasSent = false;
   const send = () => {

@@ -20,27 +20,22 @@ export async function search(
   probe: (address: string, signal: AbortSignal) => Promise<void>,
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  if (signal.aborted) return undefined;
-  const searches = addresses.map((address) => ({ address, ending: new AbortController() }));
-  const end = () => {
-    for (const { ending } of searches) ending.abort();
-  };
+  const success = new AbortController();
+  const ended = AbortSignal.any([signal, success.signal]);
   let found: string | undefined;
-  const retry = async (address: string, delayMs: number, ended: AbortSignal) => {
+  const retry = async (address: string, delayMs: number) => {
     await sleep(delayMs, ended);
     for (let attempt = firstAttempt; !ended.aborted; attempt++) {
       try {
         await probe(address, ended);
         found ??= address;
-        end();
+        success.abort();
       } catch {
         await sleep(backoffMs(attempt + 1), ended);
       }
     }
   };
-  signal.addEventListener("abort", end);
   const firstMs = backoffMs(firstAttempt);
-  await Promise.all(searches.map(({ address, ending }, i) => retry(address, firstMs + i * headStartMs, ending.signal)));
-  signal.removeEventListener("abort", end);
+  await Promise.all(addresses.map((address, i) => retry(address, firstMs + i * headStartMs)));
   return found;
 }

@@ -1,5 +1,3 @@
-/// <reference lib="es2024.sharedmemory" />
-
 /** The key of the global function that the watchdog thread calls on the main thread while a deadline has passed. */
 export const interruptKey = "waybill.interrupt";
 

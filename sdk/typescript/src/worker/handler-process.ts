@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { Tinypool } from "tinypool";
 import { acknowledged, declined, deliveryFields, settlementOf } from "../client/delivery.js";
 import type { Control, Invocation } from "../client/invoke.js";
-import { completes, deferred } from "../wire/async.js";
+import { completes } from "../wire/async.js";
 import { errorText, type HandlerAbortError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
@@ -69,7 +69,7 @@ export interface ProcessOwner {
 export class HandlerProcess {
   isUsable = false;
   /** Resolves when the app is loaded and its set-up hooks have run. */
-  readonly ready = deferred();
+  readonly ready = Promise.withResolvers<void>();
   /** Resolves when the process has exited. If it never became ready, the value is the text of its failure. */
   readonly ended: Promise<string>;
   readonly #pid: number;
@@ -114,8 +114,8 @@ export class HandlerProcess {
   /** Runs a handler, and resolves once it has ended or its process has exited. */
   run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Ending> {
     const { abort } = control;
-    const ending = deferred<Ending>();
-    const stackReported = deferred();
+    const ending = Promise.withResolvers<Ending>();
+    const stackReported = Promise.withResolvers<void>();
     const cancelKill = this.#killAfterAbort(invocation, control, stackReported.promise);
     // The process may have died while it was idle, which is not this message's fault.
     let startTimeout: (() => void) | undefined = suspendTimeout();

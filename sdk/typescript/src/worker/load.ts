@@ -7,7 +7,8 @@ import { errorText, invalidArgs, quote } from "../wire/errors.js";
 export async function loadApp(path: string): Promise<App> {
   type Exports = { app?: unknown; default?: Exports } | undefined;
   const exports = (await import(pathToFileURL(path).href).catch((cause: unknown) => {
-    if (!existsSync(path)) throw invalidArgs(`${quote(path)} does not exist: pass the path of a JavaScript module`);
+    if (!existsSync(path))
+      throw invalidArgs(`${quote(path)} does not exist: pass the path of a JavaScript or TypeScript module`);
     if ((cause as NodeJS.ErrnoException | undefined)?.code !== "ERR_UNKNOWN_FILE_EXTENSION") throw cause;
     throw invalidArgs(`${errorText(cause)}: compile the module to JavaScript first`, { cause });
   })) as Exports;

@@ -3,7 +3,6 @@
 import type { App } from "../application/app.js";
 import { acknowledged, LazyAbort, settlementOf } from "../client/delivery.js";
 import type { Control } from "../client/invoke.js";
-import { deferred } from "../wire/async.js";
 import type { HandlerAbortError } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
@@ -146,7 +145,7 @@ export default async function serve(options: ProcessOptions): Promise<string | u
   const buffersSpans = hasProvider(app);
   if (options.forwardsSpans && !buffersSpans) forwardSpans(options.path, (span) => send({ waybill: "span", span }));
   const server = new TaskServer(app, options, buffersSpans);
-  const closed = deferred();
+  const closed = Promise.withResolvers<void>();
   process.on("uncaughtException", (error) => server.onUncaughtException(error));
   process.on("message", (message: ParentMessage | null) => {
     if (message?.waybill === "run") void server.run(message);

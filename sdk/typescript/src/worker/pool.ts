@@ -71,7 +71,7 @@ class ProcessGroup {
   /** Starts a process, and replaces it whenever it exits. It calls one of its arguments after the first start. */
   async #keep(onReady: () => void, onFailure: (error: unknown) => void): Promise<void> {
     const { signal } = this.#closing;
-    for (let backoffMs = 0, loadTimeoutMs = maxTimerMs; !signal.aborted; ) {
+    for (let backoffMs = 0, loadTimeoutMs = maxTimerMs; !signal.aborted;) {
       const launchedAt = performance.now();
       const child = new HandlerProcess(this.options, this.owner);
       this.#processes.add(child);

@@ -1,14 +1,26 @@
 // Exports a worker's spans as the standard OTEL_ variables configure. The OpenTelemetry SDK is an optional dependency.
 
 import { createRequire } from "node:module";
-import { createTraceState, type ProxyTracerProvider, type SpanContext, trace } from "@opentelemetry/api";
+import {
+  context,
+  createTraceState,
+  type ProxyTracerProvider,
+  propagation,
+  type SpanContext,
+  trace,
+} from "@opentelemetry/api";
+import type * as Hooks from "@opentelemetry/context-async-hooks";
+import type * as Core from "@opentelemetry/core";
 import type * as Resources from "@opentelemetry/resources";
-import type * as Sdk from "@opentelemetry/sdk-trace-node";
+import type * as Sdk from "@opentelemetry/sdk-trace";
 import type { App } from "../application/app.js";
 import { errorText, quote } from "../wire/errors.js";
 import type { Logger } from "../wire/logger.js";
+import { batchOptions, providerOptions } from "./telemetry-options.js";
 
-const sdkPackage = "@opentelemetry/sdk-trace-node";
+type SdkModules = [typeof Sdk, typeof Hooks, typeof Core];
+
+const sdkPackages = ["@opentelemetry/sdk-trace", "@opentelemetry/context-async-hooks", "@opentelemetry/core"];
 const resourcesPackage = "@opentelemetry/resources";
 const exporterPackages = new Map([
   ["http/protobuf", "@opentelemetry/exporter-trace-otlp-proto"],
@@ -49,14 +61,16 @@ export function exportSpans(app: App, appPath: string): ((span: SpanData) => voi
   try {
     const exporterPackage = hasProvider(app) ? undefined : exporterPackageOf(process.env);
     if (!exporterPackage) return undefined;
-    type Packages = [typeof Sdk, typeof Resources, { OTLPTraceExporter: new () => Sdk.SpanExporter }];
-    const [sdk, resources, otlp] = load(appPath, [sdkPackage, resourcesPackage, exporterPackage]) as Packages;
+    type Modules = [...SdkModules, typeof Resources, { OTLPTraceExporter: new () => Sdk.SpanExporter }];
+    const names = [...sdkPackages, resourcesPackage, exporterPackage];
+    const [sdk, hooks, core, resources, otlp] = load(appPath, names) as Modules;
     const resource = resources
       .defaultResource()
       .merge(resources.resourceFromAttributes({ "service.name": app.name }))
-      .merge(resources.detectResources({ detectors: [resources.envDetector] }));
-    const processor = new sdk.BatchSpanProcessor(withFailureLog(new otlp.OTLPTraceExporter(), app.log));
-    new sdk.NodeTracerProvider({ resource, spanProcessors: [processor] }).register();
+      .merge(resources.detectResources({ detectors: [resources.envDetector] })); // its successors need version 3
+    const exporter = withFailureLog(new otlp.OTLPTraceExporter(), app.log);
+    const processor = new sdk.BatchSpanProcessor({ exporter, ...batchOptions(process.env) });
+    register([sdk, hooks, core], { resource, spanProcessors: [processor] });
     return (span) => processor.onEnd(decodeSpan(span, resource));
   } catch (error) {
     app.log.warn("failed to set up tracing; not exporting spans", { error: errorText(error) });
@@ -66,14 +80,21 @@ export function exportSpans(app: App, appPath: string): ((span: SpanData) => voi
 
 /** Registers a provider that passes each span on as soon as it ends, so that killing this process loses none. */
 export function forwardSpans(appPath: string, send: (span: SpanData) => void): void {
-  const [sdk] = load(appPath, [sdkPackage]) as [typeof Sdk];
   const processor: Sdk.SpanProcessor = {
     onStart() {},
     onEnd: (span) => send(encodeSpan(span)),
     async forceFlush() {},
     async shutdown() {},
   };
-  new sdk.NodeTracerProvider({ spanProcessors: [processor] }).register();
+  register(load(appPath, sdkPackages) as SdkModules, { spanProcessors: [processor] });
+}
+
+/** Sets the global tracer provider, context manager and propagator, which the app's instrumentation also uses. */
+function register([sdk, hooks, core]: SdkModules, options: Sdk.TracerProviderOptions): void {
+  trace.setGlobalTracerProvider(new sdk.TracerProvider({ ...providerOptions(sdk, process.env), ...options }));
+  context.setGlobalContextManager(new hooks.AsyncLocalStorageContextManager().enable());
+  const propagators = [new core.W3CTraceContextPropagator(), new core.W3CBaggagePropagator()];
+  propagation.setGlobalPropagator(new core.CompositePropagator({ propagators }));
 }
 
 /** Loads packages that are installed for the app or for this SDK. Its error names all that are missing. */

@@ -96,8 +96,8 @@ async function obey(
 }
 
 async function installTracing(): Promise<void> {
-  const { BasicTracerProvider } = await import("@opentelemetry/sdk-trace-base");
-  const provider = new BasicTracerProvider({
+  const { TracerProvider } = await import("@opentelemetry/sdk-trace");
+  const provider = new TracerProvider({
     spanProcessors: [
       {
         onStart() {},
