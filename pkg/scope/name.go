@@ -148,16 +148,8 @@ func hasReservedSuffix(name string) bool {
 	if strings.HasSuffix(name, dlqDotSuffix) || strings.HasSuffix(name, dlqDashSuffix) {
 		return true
 	}
-	_, digits, found := cutLast(name, retryInfix)
+	_, digits, found := strings.CutLast(name, retryInfix)
 	return found && isNumber(digits)
-}
-
-// cutLast is strings.Cut around the last separator.
-func cutLast(s, sep string) (before, after string, found bool) {
-	if i := strings.LastIndex(s, sep); i >= 0 {
-		return s[:i], s[i+len(sep):], true
-	}
-	return s, "", false
 }
 
 func isNumber(s string) bool {

@@ -114,7 +114,7 @@ func stompQueue(name string) Name {
 // cutDelay removes a .retry.<milliseconds> suffix from name. The delay is 0 if there is no such
 // suffix.
 func cutDelay(name string) (rest string, milliseconds int64) {
-	rest, digits, found := cutLast(name, retryInfix)
+	rest, digits, found := strings.CutLast(name, retryInfix)
 	if !found {
 		return name, 0
 	}

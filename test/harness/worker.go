@@ -198,7 +198,7 @@ func newEventWriter(to io.Writer) func(Event) {
 	return func(e Event) {
 		mu.Lock()
 		defer mu.Unlock()
-		_ = json.NewEncoder(to).Encode(e)
+		_ = json.NewEncoder(to).Encode(e) //nolint:errchkjson // the test that reads the events may have ended
 	}
 }
 

@@ -28,7 +28,8 @@ func create(dir string, files []file) error {
 	}
 	// A directory with other contents keeps its mode, because other programs may use it.
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) == 0 {
-		_ = os.Chmod(dir, privateDir) // fails for a volume with another owner; the files' own modes protect the secrets
+		// Chmod fails for a volume with another owner. The files' own modes then protect the secrets.
+		_ = os.Chmod(dir, privateDir) //nolint:gosec // a directory needs the execute bit
 	}
 	for i, f := range files {
 		err := f.writeTo(dir)

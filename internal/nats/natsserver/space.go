@@ -1,6 +1,7 @@
 package natsserver
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -114,8 +115,8 @@ func (s *Server) serveSpace() (err error) {
 	}
 	_, err = s.conn.Subscribe(wire.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
 		space, err := s.Space()
-		reply, _ := json.Marshal(space)
-		if err != nil {
+		reply, errMarshal := json.Marshal(space)
+		if err := cmp.Or(err, errMarshal); err != nil {
 			reply = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "failed to read disk space: %v", err))
 		}
 		_ = m.Respond(reply) // the requester retries

@@ -121,7 +121,7 @@ func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) 
 			continue
 		}
 		r := cluster.Replica{Want: d.Config.Replicas, IsLeader: true, IsComplete: true,
-			Content: cluster.Content{First: d.State.FirstSeq, Last: d.State.LastSeq, Messages: d.State.Msgs, Bytes: d.State.Bytes}}
+			First: d.State.FirstSeq, Last: d.State.LastSeq, Messages: d.State.Msgs, Bytes: d.State.Bytes}
 		p := &filestore.Progress{First: r.First, Last: r.Last, Deleted: uint64(d.State.NumDeleted)}
 		if g, hasGroup := groups[d.RaftGroup]; hasGroup || r.Want > 1 {
 			p.Group, r.Index, r.Committed, r.Applied = cmp.Or(d.RaftGroup, "unassigned"), g.PIndex, g.Committed, g.Applied

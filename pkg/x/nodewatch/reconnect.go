@@ -92,7 +92,6 @@ func (w *Watcher) rankAddressesLocked() []string {
 		}
 	}
 	if !w.options.NoRandomize {
-		//nolint:gosec // spreading the clients needs no secure randomness
 		rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
 	}
 	slices.SortStableFunc(addresses, func(a, b string) int {

@@ -83,7 +83,7 @@ func (n *executionCounter) handle(t *testing.T, execution string) client.Handler
 		n.mu.Lock()
 		n.count[execution]++
 		n.mu.Unlock()
-		kind, owner, _ := cutLast(string(d.Data), " ")
+		kind, owner, _ := strings.CutLast(string(d.Data), " ")
 		if owner != execution || d.Header("owner") != execution || d.Execution != execution {
 			t.Errorf("%s received %q, which belongs to %s", execution, d.Data, d.Header("owner"))
 		}
@@ -96,14 +96,6 @@ func (n *executionCounter) handle(t *testing.T, execution string) client.Handler
 			return nil
 		}
 	}
-}
-
-func cutLast(s, sep string) (before, after string, found bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }
 
 // Each execution has its own client and must handle exactly its own messages.

@@ -36,8 +36,9 @@ func (s *suite) topicPrefix() string { return "topic." + s.execution + "." }
 // observer timeout of 30 s on a loaded machine. The subscription therefore uses the suite's
 // timeout, and cases that test delivery timeouts set their own.
 func observe(topic, id string) clientwire.SubscriptionSpec {
-	spec := clientwire.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1}
-	spec.TimeoutMs = testTimeout.Milliseconds()
+	spec := clientwire.SubscriptionSpec{
+		Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1, TimeoutMs: testTimeout.Milliseconds(),
+	}
 	if id != "" && id[0] == '@' {
 		spec.ObserverID, spec.Group = "", id[1:]
 	}

@@ -101,7 +101,7 @@ func (b *Broker) credentials() (username, password string) {
 func (b *Broker) tlsDialer(skipVerify bool) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		d := tls.Dialer{NetDialer: &net.Dialer{Timeout: requestTimeout}, Config: b.TLS.Config()}
-		d.Config.InsecureSkipVerify = skipVerify
+		d.Config.InsecureSkipVerify = skipVerify //nolint:gosec // the operator sets it in the URL
 		return d.DialContext(ctx, network, address)
 	}
 }

@@ -19,7 +19,7 @@ func TestCapacity_PrioritiesHoldAcrossFunctions(t *testing.T) {
 	w.Worker.Concurrency.Store(1)
 	for _, id := range []string{"low", "high"} {
 		served := clientwire.ServedFunction{Deliver: "deliver." + id,
-			FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: id}}
+			Namespace: protocol.DefaultNamespace, ID: id}
 		w.Functions = append(w.Functions, served)
 	}
 	s.Jobs.ApplyDefinition("j", &protocol.QueueOptions{QueueConcurrency: 10, MaxPriority: 1})
@@ -40,8 +40,8 @@ func TestCapacity_PrioritiesHoldAcrossFunctions(t *testing.T) {
 // jobWorker returns a worker of an application that serves the function "f".
 func jobWorker(id string, capacity int32) workers.JobWorker {
 	served := clientwire.ServedFunction{Deliver: "deliver.f",
-		Concurrency:  int(capacity),
-		FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}}
+		Concurrency: int(capacity),
+		Namespace:   protocol.DefaultNamespace, ID: "f"}
 	w := workers.JobWorker{Worker: &workers.Worker{ID: id}, Functions: []clientwire.ServedFunction{served}}
 	w.Worker.Concurrency.Store(capacity)
 	return w

@@ -112,7 +112,7 @@ func TestJobRouter_JobWithoutWorkerDoesNotBlockOthers(t *testing.T) {
 	f := shardtest.New(t)
 	serve := func(function string) {
 		served := clientwire.ServedFunction{Deliver: "deliver." + function,
-			FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: function}}
+			Namespace: protocol.DefaultNamespace, ID: function}
 		f.Jobs.SyncWorker(workers.JobWorker{Worker: &workers.Worker{ID: "w" + function}, Functions: []clientwire.ServedFunction{served}})
 	}
 	f.Jobs.ApplyDefinition("jobs", new(wire.DefaultQueueDefinition().QueueOptions))
@@ -187,7 +187,7 @@ func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
 func TestJobRouter_RestrictedWorkerGetsOnlyPermittedQueues(t *testing.T) {
 	f := shardtest.New(t)
 	served := clientwire.ServedFunction{Deliver: "deliver.f",
-		FunctionSpec: clientwire.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}}
+		Namespace: protocol.DefaultNamespace, ID: "f"}
 	w := &workers.Worker{ID: "w"}
 	permit := func(queues ...string) {
 		f.Jobs.SyncWorker(workers.JobWorker{
