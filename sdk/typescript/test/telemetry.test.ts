@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
+import { context, propagation, trace } from "@opentelemetry/api";
+import { emptyResource } from "@opentelemetry/resources";
 import * as sdk from "@opentelemetry/sdk-trace";
 import { createApp } from "../src/index.js";
-import { exporterPackageOf, exportSpans } from "../src/worker/telemetry.js";
-import { batchOptions, providerOptions } from "../src/worker/telemetry-options.js";
+import { decodeSpan, exporterPackageOf, exportSpans, forwardSpans } from "../src/worker/telemetry.js";
+import { tracingOptions } from "../src/worker/telemetry-options.js";
 
 const endpoint = { OTEL_EXPORTER_OTLP_ENDPOINT: "http://127.0.0.1:1" };
 
@@ -30,14 +32,30 @@ test("the standard variables select the sampler", () => {
     ["traceidratio", "", /^TraceIdRatioBased\{1}/],
     ["parentbased_traceidratio", "0.1", /^ParentBased{root=TraceIdRatioBased{0.1}/],
   ] as const) {
-    assert.match(String(providerOptions(sdk, { OTEL_TRACES_SAMPLER, OTEL_TRACES_SAMPLER_ARG }).sampler), want);
+    const { provider, invalid } = tracingOptions(sdk, { OTEL_TRACES_SAMPLER, OTEL_TRACES_SAMPLER_ARG });
+    assert.match(String(provider.sampler), want);
+    assert.equal(invalid.length, OTEL_TRACES_SAMPLER === "unknown" ? 1 : 0);
   }
 });
 
 test("the standard variables set limits, unless they are invalid", () => {
   const env = { OTEL_ATTRIBUTE_COUNT_LIMIT: "0", OTEL_BSP_MAX_QUEUE_SIZE: "9", OTEL_BSP_SCHEDULE_DELAY: "soon" };
-  assert.deepEqual(providerOptions(sdk, env).spanLimits, { attributeCountLimit: 0 });
-  assert.deepEqual(batchOptions(env), { maxQueueSize: 9 });
+  const { provider, batch, invalid } = tracingOptions(sdk, env);
+  assert.deepEqual(provider.spanLimits, { attributeCountLimit: 0 });
+  assert.deepEqual(batch, { maxQueueSize: 9 });
+  assert.deepEqual(invalid, ["OTEL_BSP_SCHEDULE_DELAY must be a number that is not negative"]);
+});
+
+test("a forwarded span keeps attributes that JSON cannot represent", (t) => {
+  t.after(() => {
+    for (const api of [trace, context, propagation]) api.disable();
+  });
+  const messages: string[] = [];
+  forwardSpans(fileURLToPath(import.meta.url), (span) => messages.push(JSON.stringify(span)));
+  const attributes = { digest: Uint8Array.of(1, 2), limit: Infinity };
+  trace.getTracer("test").startSpan("work", { attributes }).end();
+  const received = messages.map((message) => decodeSpan(JSON.parse(message), emptyResource()).attributes);
+  assert.deepEqual(received, [attributes]);
 });
 
 test("the warning names exactly the missing packages", (t) => {

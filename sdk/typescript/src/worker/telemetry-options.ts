@@ -3,39 +3,59 @@
 
 import type * as Sdk from "@opentelemetry/sdk-trace";
 
-/** Returns the sampler and the span limits. The default sampler follows the parent, and records every root span. */
-export function providerOptions(sdk: typeof Sdk, env: NodeJS.ProcessEnv): Sdk.TracerProviderOptions {
-  const [, isParentBased, kind] = /^(parentbased_)?(always_on|always_off|traceidratio)$/.exec(
-    env.OTEL_TRACES_SAMPLER ?? "",
-  ) ?? ["", true, "always_on"];
-  const { ratio = 1 } = numbersOf({ ratio: env.OTEL_TRACES_SAMPLER_ARG });
-  const fixed = kind === "always_on" ? new sdk.AlwaysOnSampler() : new sdk.AlwaysOffSampler();
-  const root = kind === "traceidratio" ? new sdk.TraceIdRatioBasedSampler(ratio) : fixed;
-  return {
-    sampler: isParentBased ? new sdk.ParentBasedSampler({ root }) : root,
-    spanLimits: numbersOf({
-      attributeCountLimit: env.OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT || env.OTEL_ATTRIBUTE_COUNT_LIMIT,
-      attributeValueLengthLimit: env.OTEL_SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT || env.OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT,
-      eventCountLimit: env.OTEL_SPAN_EVENT_COUNT_LIMIT,
-      linkCountLimit: env.OTEL_SPAN_LINK_COUNT_LIMIT,
-      attributePerEventCountLimit: env.OTEL_EVENT_ATTRIBUTE_COUNT_LIMIT,
-      attributePerLinkCountLimit: env.OTEL_LINK_ATTRIBUTE_COUNT_LIMIT,
+/**
+ * Returns the options of a tracer provider and of a BatchSpanProcessor. As OpenTelemetry specifies, an invalid variable
+ * selects its default, and `invalid` describes it. The default sampler follows the parent, and records every root span.
+ */
+export function tracingOptions(sdk: typeof Sdk, env: NodeJS.ProcessEnv) {
+  const invalid: string[] = [];
+
+  /** Parses the variable of each option, and omits the option if the variable is unset or invalid. */
+  function numbers<K extends string>(variables: Record<K, string>): Partial<Record<K, number>> {
+    const options: Partial<Record<K, number>> = {};
+    for (const [option, name] of Object.entries<string>(variables)) {
+      const text = env[name]?.trim();
+      if (!text) continue;
+      if (Number(text) >= 0) options[option as K] = Number(text);
+      else invalid.push(`${name} must be a number that is not negative`);
+    }
+    return options;
+  }
+
+  function sampler(): Sdk.Sampler {
+    const name = env.OTEL_TRACES_SAMPLER?.trim() || "parentbased_always_on";
+    const root = rootSampler(name.replace(/^parentbased_/, ""));
+    if (!root) invalid.push("OTEL_TRACES_SAMPLER must be always_on, always_off, traceidratio or a parentbased_ form");
+    if (root && !name.startsWith("parentbased_")) return root;
+    return new sdk.ParentBasedSampler({ root: root ?? new sdk.AlwaysOnSampler() });
+  }
+
+  function rootSampler(name: string): Sdk.Sampler | undefined {
+    if (name === "always_on") return new sdk.AlwaysOnSampler();
+    if (name === "always_off") return new sdk.AlwaysOffSampler();
+    if (name !== "traceidratio") return undefined;
+    return new sdk.TraceIdRatioBasedSampler(numbers({ ratio: "OTEL_TRACES_SAMPLER_ARG" }).ratio ?? 1);
+  }
+
+  const spanLimits = {
+    ...numbers({
+      attributeCountLimit: "OTEL_ATTRIBUTE_COUNT_LIMIT",
+      attributeValueLengthLimit: "OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT",
+    }),
+    ...numbers({
+      attributeCountLimit: "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT",
+      attributeValueLengthLimit: "OTEL_SPAN_ATTRIBUTE_VALUE_LENGTH_LIMIT",
+      eventCountLimit: "OTEL_SPAN_EVENT_COUNT_LIMIT",
+      linkCountLimit: "OTEL_SPAN_LINK_COUNT_LIMIT",
+      attributePerEventCountLimit: "OTEL_EVENT_ATTRIBUTE_COUNT_LIMIT",
+      attributePerLinkCountLimit: "OTEL_LINK_ATTRIBUTE_COUNT_LIMIT",
     }),
   };
-}
-
-/** Returns the limits and intervals of a BatchSpanProcessor. */
-export function batchOptions(env: NodeJS.ProcessEnv) {
-  return numbersOf({
-    maxQueueSize: env.OTEL_BSP_MAX_QUEUE_SIZE,
-    maxExportBatchSize: env.OTEL_BSP_MAX_EXPORT_BATCH_SIZE,
-    scheduledDelayMillis: env.OTEL_BSP_SCHEDULE_DELAY,
-    exportTimeoutMillis: env.OTEL_BSP_EXPORT_TIMEOUT,
+  const batch = numbers({
+    maxQueueSize: "OTEL_BSP_MAX_QUEUE_SIZE",
+    maxExportBatchSize: "OTEL_BSP_MAX_EXPORT_BATCH_SIZE",
+    scheduledDelayMillis: "OTEL_BSP_SCHEDULE_DELAY",
+    exportTimeoutMillis: "OTEL_BSP_EXPORT_TIMEOUT",
   });
-}
-
-/** Parses each value, and omits those that are unset, negative or not numeric, so that their defaults apply. */
-function numbersOf<K extends string>(values: Record<K, string | undefined>): Partial<Record<K, number>> {
-  const entries = Object.entries<string | undefined>(values).map(([key, text]) => [key, Number(text?.trim() || NaN)]);
-  return Object.fromEntries(entries.filter(([, value]) => (value as number) >= 0));
+  return { provider: { sampler: sampler(), spanLimits }, batch, invalid };
 }

@@ -1,6 +1,7 @@
 // Exports a worker's spans as the standard OTEL_ variables configure. The OpenTelemetry SDK is an optional dependency.
 
 import { createRequire } from "node:module";
+import { deserialize, serialize } from "node:v8";
 import {
   context,
   createTraceState,
@@ -16,7 +17,7 @@ import type * as Sdk from "@opentelemetry/sdk-trace";
 import type { App } from "../application/app.js";
 import { errorText, quote } from "../wire/errors.js";
 import type { Logger } from "../wire/logger.js";
-import { batchOptions, providerOptions } from "./telemetry-options.js";
+import { tracingOptions } from "./telemetry-options.js";
 
 type SdkModules = [typeof Sdk, typeof Hooks, typeof Core];
 
@@ -30,8 +31,8 @@ const exporterPackages = new Map([
 
 type ContextData = Omit<SpanContext, "traceState"> & { traceState: string | undefined };
 
-/** An ended span as JSON, on its way from a handler process to the worker. */
-export type SpanData = ReturnType<typeof encodeSpan>;
+/** An ended span on its way from a handler process to the worker. It is not JSON, which would alter binary attributes. */
+export type SpanData = string;
 
 /** Reports whether the app has a tracer provider of its own. */
 export function hasProvider(app: App): boolean {
@@ -69,7 +70,9 @@ export function exportSpans(app: App, appPath: string): ((span: SpanData) => voi
       .merge(resources.resourceFromAttributes({ "service.name": app.name }))
       .merge(resources.detectResources({ detectors: [resources.envDetector] })); // its successors need version 3
     const exporter = withFailureLog(new otlp.OTLPTraceExporter(), app.log);
-    const processor = new sdk.BatchSpanProcessor({ exporter, ...batchOptions(process.env) });
+    const { batch, invalid } = tracingOptions(sdk, process.env);
+    for (const error of invalid) app.log.warn("invalid tracing variable; using its default", { error });
+    const processor = new sdk.BatchSpanProcessor({ exporter, ...batch });
     register([sdk, hooks, core], { resource, spanProcessors: [processor] });
     return (span) => processor.onEnd(decodeSpan(span, resource));
   } catch (error) {
@@ -82,7 +85,7 @@ export function exportSpans(app: App, appPath: string): ((span: SpanData) => voi
 export function forwardSpans(appPath: string, send: (span: SpanData) => void): void {
   const processor: Sdk.SpanProcessor = {
     onStart() {},
-    onEnd: (span) => send(encodeSpan(span)),
+    onEnd: (span) => send(serialize(fieldsOf(span)).toBase64()),
     async forceFlush() {},
     async shutdown() {},
   };
@@ -91,7 +94,7 @@ export function forwardSpans(appPath: string, send: (span: SpanData) => void): v
 
 /** Sets the global tracer provider, context manager and propagator, which the app's instrumentation also uses. */
 function register([sdk, hooks, core]: SdkModules, options: Sdk.TracerProviderOptions): void {
-  trace.setGlobalTracerProvider(new sdk.TracerProvider({ ...providerOptions(sdk, process.env), ...options }));
+  trace.setGlobalTracerProvider(new sdk.TracerProvider({ ...tracingOptions(sdk, process.env).provider, ...options }));
   context.setGlobalContextManager(new hooks.AsyncLocalStorageContextManager().enable());
   const propagators = [new core.W3CTraceContextPropagator(), new core.W3CBaggagePropagator()];
   propagation.setGlobalPropagator(new core.CompositePropagator({ propagators }));
@@ -128,7 +131,7 @@ function withFailureLog(exporter: Sdk.SpanExporter, log: Logger): Sdk.SpanExport
   };
 }
 
-function encodeSpan(span: Sdk.ReadableSpan) {
+function fieldsOf(span: Sdk.ReadableSpan) {
   const encode = (context: SpanContext): ContextData => ({ ...context, traceState: context.traceState?.serialize() });
   return {
     context: encode(span.spanContext()),
@@ -149,7 +152,9 @@ function encodeSpan(span: Sdk.ReadableSpan) {
   };
 }
 
-function decodeSpan({ context, parent, links, ...fields }: SpanData, resource: Resources.Resource): Sdk.ReadableSpan {
+/** Restores a span that forwardSpans has sent. */
+export function decodeSpan(span: SpanData, resource: Resources.Resource): Sdk.ReadableSpan {
+  const { context, parent, links, ...fields } = deserialize(Buffer.from(span, "base64")) as ReturnType<typeof fieldsOf>;
   const decode = (data: ContextData): SpanContext => ({ ...data, traceState: createTraceState(data.traceState) });
   return {
     ...fields,
