@@ -61,7 +61,7 @@ jobs:
     # The suites install brokers from Debian's packages, which requires root.
     container:
       image: golang:1.27-bookworm
-      options: --init ${{ matrix.part == 'soak-storage' && '--privileged -v /dev:/dev' || '' }} # for loop devices
+      options: --init ${{ (matrix.part == 'soak-storage' || matrix.part == 'soak-degraded') && '--privileged -v /dev:/dev' || '' }} # for loop devices
     steps:
       - uses: actions/checkout@v7
         with:

@@ -57,6 +57,7 @@ soak-cluster:
 soak-degraded:
 	$(subst WAYBILL_SOAK=$(SOAK),WAYBILL_SOAK=$(SOAK_FAULTS),$(SOAKTEST)) ./test/faults/cluster -run TestSoakFaults
 	$(SOAKTEST) ./test/faults/cluster -run 'TestSoakSlow|TestSoakHungDisk|TestSoakClock'
+	$(SOAKTEST) ./test/faults/scale -run TestFullBacklog
 
 soak-overload: override SOAK = $(SOAK_OVERLOAD)
 soak-overload:
@@ -67,7 +68,6 @@ soak-overload:
 soak-storage:
 	$(SOAKTEST) ./test/faults/storage -parallel 4 -run TestSoakDamageMatrix
 	$(SOAKTEST) ./test/faults/storage -run 'TestSoakPower|TestSoakFullDisk'
-	$(SOAKTEST) ./test/faults/scale -run TestFullBacklog
 
 soak-scale:
 	$(SOAKTEST) ./test/faults/scale -skip TestFullBacklog
