@@ -209,7 +209,7 @@ func (w *world) quiesce() {
 		if w.steps%200 != 0 {
 			continue
 		}
-		if len(w.procs) > len(w.names) {
+		if len(w.procs) > len(w.names) || slices.ContainsFunc(w.procs, w.isReplaced) {
 			w.nudge()
 		}
 		if w.quiet() {
@@ -238,6 +238,17 @@ func (w *world) nudge() {
 	}
 }
 
+// isReplaced reports whether the log has a newer epoch than p owns. The newer owner may have crashed since.
+func (w *world) isReplaced(p *proc) bool {
+	last := w.lastOf(p.ledger)
+	if p.l == nil || last == 0 {
+		return false
+	}
+	h, _, err := decodeFrame(w.all[last-1].data)
+	must(err)
+	return h.epoch > p.l.state.epoch
+}
+
 func (w *world) quiet() bool { return w.busy() == "" }
 
 // busy describes the remaining activity, or returns "" if the simulation is idle.
@@ -252,6 +263,8 @@ func (w *world) busy() string {
 		switch {
 		case p.l == nil || !p.l.idle():
 			return p.ledger + " is recovering or has uncommitted records"
+		case w.isReplaced(p):
+			return p.ledger + " has not noticed its replacement"
 		case len(p.posts) > 0 || len(p.coros) > 0:
 			return p.ledger + " has pending background work"
 		case p.l.compaction.target > 0 || p.l.compaction.ready:
