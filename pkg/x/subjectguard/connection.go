@@ -143,6 +143,9 @@ func (c *filteredConn) Read(p []byte) (int, error) {
 // Write starts TLS before the first output, the CONNECT line, if that line or the greeting requires it. The CONNECT line
 // reflects every option and URL with which the caller can request TLS.
 func (c *filteredConn) Write(p []byte) (int, error) {
+	if len(p) == 0 { // nats.go flushes its empty buffer after a failed login, with no deadline for a handshake
+		return 0, nil
+	}
 	if !c.isStarted {
 		c.failure = c.start(requiresTLS(p) || requiresTLS(c.greeting))
 	}
