@@ -3,6 +3,7 @@ package wire
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -48,7 +49,7 @@ type ScheduleSpec struct {
 	// a named queue. Replies have its full name.
 	Queue string `json:"queue,omitempty"`
 	Topic string `json:"topic,omitempty"`
-	// Start is a route. Each tick starts a new execution, such as <Name>-20270328T010000Z, with one message for it.
+	// Start is a route. Each tick starts a new execution, named by ExecutionID, with one message for it.
 	Start string `json:"start,omitempty"`
 	// Function is required for a named queue, and Namespace then defaults to DefaultNamespace.
 	Function  string `json:"function,omitempty"`
@@ -59,6 +60,16 @@ type ScheduleSpec struct {
 	// SkipIfPending skips a tick while the previous message is ready, delayed or running, or, with Start, while the
 	// previous execution has not ended. It does not apply to a topic or to a queue on a remote broker.
 	SkipIfPending bool `json:"skip_if_pending,omitempty"`
+}
+
+// ExecutionID returns the id of the execution that the schedule starts at a tick: APP-NAME-TICK, which is reserved for the
+// application of its start route, or NAME-TICK if it has none or the id would be too long. TICK contains no hyphen.
+func (s *ScheduleSpec) ExecutionID(tick time.Time) string {
+	id := s.Name + "-" + tick.UTC().Format("20060102T150405Z")
+	if application := scope.ApplicationOf(s.Start); application != "" && len(application+"-"+id) <= scope.MaxToken {
+		return application + "-" + id
+	}
+	return id
 }
 
 // Schedule is a cron schedule with its state.

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -101,7 +102,8 @@ func (c *scheduleRmCmd) Run(a *app) error {
 
 func scheduleDestination(s *wire.Schedule) string {
 	if s.Start != "" {
-		return scope.ScopedName(s.Name+"-TIME", s.Start)
+		prefix, _, _ := strings.CutLast(s.ExecutionID(s.NextRun), "-")
+		return scope.ScopedName(prefix+"-TIME", s.Start)
 	}
 	if s.Function != "" {
 		return s.Queue + " (" + s.Namespace + "/" + s.Function + ")"

@@ -2,23 +2,10 @@ package schedules
 
 import (
 	"context"
-	"time"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
-
-// executionID returns the id of the execution that a schedule starts at a tick: APP-NAME-TICK, which is reserved for the
-// application of its start route, or NAME-TICK if it has none or the id would be too long.
-func executionID(s *wire.ScheduleSpec, tick time.Time) string {
-	id := s.Name + "-" + tick.UTC().Format("20060102T150405Z")
-	if application := scope.ApplicationOf(s.Start); application != "" && len(application+"-"+id) <= scope.MaxToken {
-		return application + "-" + id
-	}
-	return id
-}
 
 // startRequest returns the request that starts the execution of a tick. Every attempt at the tick sends an equal one.
 func startRequest(t Tick) clientwire.ExecutionStartRequest {
@@ -34,7 +21,7 @@ func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
 	if rec.LastRun.IsZero() {
 		return nil
 	}
-	status, err := r.publisher.Status(ctx, executionID(&rec.ScheduleSpec, rec.LastRun))
+	status, err := r.publisher.Status(ctx, rec.ExecutionID(rec.LastRun))
 	if err == nil && status.State != "" && !status.Finished {
 		return errPending
 	}

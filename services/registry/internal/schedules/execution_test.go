@@ -28,7 +28,7 @@ func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.Execu
 
 func (f *fakeRouter) Start(ctx context.Context, t Tick) error {
 	q := startRequest(t)
-	run := executionID(t.Spec, t.Time) + "/" + q.Final.Route
+	run := t.Spec.ExecutionID(t.Time) + "/" + q.Final.Route
 	return f.send(ctx, func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -167,7 +167,8 @@ func TestSkipIfPending_WaitsForPreviousExecution(t *testing.T) {
 
 func TestExecutionID_IsReservedForApplication(t *testing.T) {
 	for start, want := range map[string]string{"shop.a": "shop-daily", "a": "daily", strings.Repeat("x", 42) + ".a": "daily"} {
-		if got := executionID(&wire.ScheduleSpec{Name: "daily", Start: start}, time.Unix(0, 0)); got != want+"-19700101T000000Z" {
+		spec := wire.ScheduleSpec{Name: "daily", Start: start}
+		if got := spec.ExecutionID(time.Unix(0, 0)); got != want+"-19700101T000000Z" {
 			t.Errorf("%s: got %q, want %s and the tick", start, got, want)
 		}
 	}

@@ -71,7 +71,7 @@ func (p ShardPublisher) Status(ctx context.Context, execution string) (protocol.
 
 // Start implements Publisher. All its errors have a code.
 func (p ShardPublisher) Start(ctx context.Context, t Tick) error {
-	id, q := executionID(t.Spec, t.Time), startRequest(t)
+	id, q := t.Spec.ExecutionID(t.Time), startRequest(t)
 	_, err := admin.StartExecution(mesh.WithUser(ctx, t.User), p.Conn, id, q)
 	if protocol.CodeOf(err) == protocol.CodeForbidden { // a schedule outlasts the operator who added it
 		_, err = admin.StartExecution(ctx, p.Conn, id, q)

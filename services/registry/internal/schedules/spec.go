@@ -49,13 +49,13 @@ func normalizeStart(s *wire.ScheduleSpec) (err error) {
 	if s.Queue+s.Topic+s.Function+s.Namespace != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule that starts executions (--start) has no queue, topic, function or namespace: remove them (--queue, --topic, --function, --namespace)")
 	}
-	if limit := scope.MaxToken - len(executionID(&wire.ScheduleSpec{}, time.Time{})); len(s.Name) > limit {
+	if limit := scope.MaxToken - len(new(wire.ScheduleSpec).ExecutionID(time.Time{})); len(s.Name) > limit {
 		return protocol.Errorf(protocol.CodeInvalidName, "the schedule name %.100q is too long to begin an execution id: use at most %d characters", s.Name, limit)
 	}
 	if s.Start, err = scope.BareRoute(s.Start); err != nil {
 		return inFlag("--start", err)
 	}
-	return cmp.Or(scope.CheckReserved(executionID(s, time.Time{})), normalizeEnding(&s.Ending),
+	return cmp.Or(scope.CheckReserved(s.ExecutionID(time.Time{})), normalizeEnding(&s.Ending),
 		checkDuration("--deadline", s.DeadlineMs, time.Millisecond),
 		checkDuration("--resumable", s.ResumableMs, time.Second),
 		checkDuration("--retention", s.RetentionMs, time.Second))
