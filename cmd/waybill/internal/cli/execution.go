@@ -70,7 +70,7 @@ func (c *executionLsCmd) list(a *app) error {
 		return err
 	}
 	all := page.Executions
-	empty := "no executions yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
+	empty := "no executions yet; start one with " + a.command("execution start ROUTE PAYLOAD")
 	switch {
 	case len(page.Missing) > 0:
 		empty = "no executions on the shards that responded"

@@ -50,7 +50,7 @@ func (c *queueLsCmd) list(a *app) error {
 			return err
 		}
 	}
-	empty := "no queues yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
+	empty := "no queues yet; start a run with " + a.command("execution start ROUTE PAYLOAD")
 	if len(page.Missing) > 0 {
 		empty = "no queues on the shards that responded"
 	} else if c.Queue != "" {
