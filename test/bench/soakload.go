@@ -27,7 +27,8 @@ const (
 	soakTimeout = 3 * time.Minute
 	// bulkyPayload makes the logs of delayed messages and dead letters reach their compaction thresholds within minutes.
 	bulkyPayload = 160 << 10
-	// failedRetention replaces the default of 24 hours, for which a failed execution keeps its queues for a skip.
+	// failedRetention replaces the defaults for which a failed execution stays resumable (seven days) and then keeps its
+	// input (24 hours). The soak would never reach those limits.
 	failedRetention = 10 * time.Second
 )
 
@@ -134,7 +135,8 @@ func (l *soakLoad) hasExpiredSummary(ctx context.Context) bool {
 func (s *soakShape) execute(ctx context.Context, c *client.Client, id string) (status client.ExecutionStatus, err error) {
 	queue, data := client.Queue(id, s.route), make([]byte, s.size)
 	if s.state == protocol.ExecutionFailed {
-		_, err = c.StartExecution(ctx, id, client.Start{Input: []client.Message{{To: queue, Data: data}}, Retention: failedRetention})
+		input := []client.Message{{To: queue, Data: data}}
+		_, err = c.StartExecution(ctx, id, client.Start{Input: input, Resumable: failedRetention, Retention: failedRetention})
 	} else {
 		err = s.publishAndEnd(ctx, c, id, queue, data)
 	}
