@@ -65,7 +65,7 @@ install: ## Install every binary into GOBIN (by default ~/go/bin)
 	$(GO) install -ldflags '$(LDFLAGS)' $(MAINS)
 
 # VERSION must be given: its default, which describes the commit, is not passed on.
-release: ## Build modules and archives into dist/ (VERSION=0.3.0, optionally SERVICE=router)
+release: ## Build modules and archives into dist/ (VERSION=0.4.0, optionally SERVICE=router)
 	@$(GO) run ./tools/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
 
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
@@ -88,7 +88,7 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 
 # A new baseline replaces the fixtures of a prerelease, whose version has a hyphen.
 baseline: FIXTURES := internal/testkit/wiretest/testdata
-baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.4.0-dev.1, COMMIT=HEAD)
+baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.4.0, COMMIT=HEAD)
 	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?' || { echo 'name the release, as in: make baseline VERSION=0.4.0 or VERSION=0.4.0-dev.1'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && fixtures=$$(git show $$commit:$(FIXTURES)/unreleased.jsonl) && \
 	rm -f $(FIXTURES)/*-*.jsonl && printf '%s\n' "$$fixtures" >$(FIXTURES)/$(VERSION).jsonl && echo "$(VERSION) $$commit" | tee BASELINE

@@ -5,7 +5,7 @@ on:
   workflow_dispatch:
     inputs:
       version:
-        description: Version, such as 0.3.0
+        description: Version, such as 0.4.0
         type: string
         required: true
       service:
