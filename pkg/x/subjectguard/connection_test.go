@@ -29,7 +29,6 @@ func (s *frozenServer) Dial(string, string) (net.Conn, error) {
 }
 
 func TestConnection_GivesUpOnFrozenServerWithinTimeout(t *testing.T) {
-	t.Parallel()
 	for stage, greeting := range map[string]string{
 		"no greeting":        "",
 		"partial greeting":   `INFO {"server_id":`,
