@@ -72,12 +72,51 @@ func TestContainment_WaitingRunsReserveNothing(t *testing.T) {
 	})
 }
 
-func TestContainment_FailedRunsLeaveRoomForOtherApplication(t *testing.T) {
-	withTenants(t, func(s *tenants) {
-		s.start("a", 40, fanOutShape(10, 10, 4<<10, 0), rejecting)
-		time.Sleep(3 * failureDelay)
-		s.wantAccepted("b", resultsShape(3, 2<<10))
-	})
+// Each run that fails or begins to wait keeps its room, and makes another run the oldest active one.
+func TestContainment_IdleRunsLeaveRoomForOtherApplication(t *testing.T) {
+	type load struct {
+		trouble     trouble
+		shape       shape
+		waves, runs int
+	}
+	for _, c := range variants(
+		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 1, 40},
+		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 4, 16},
+		load{rejectingResults, resultsShape(19, 2<<10), 1, 40},
+		load{rejectingResults, resultsShape(4, 2<<10), 1, 120},
+		load{unapproved, resultsShape(9, 2<<10), 1, 60},
+		load{unserved, fanOutShape(10, 10, 4<<10, 0), 4, 16},
+	) {
+		t.Run(fmt.Sprintf("%d × %d runs %s", c.waves, c.runs, c.trouble), func(t *testing.T) {
+			withTenants(t, func(s *tenants) {
+				for range c.waves {
+					s.start("a", c.runs, c.shape, c.trouble)
+					time.Sleep(3 * failureDelay)
+				}
+				s.wantAccepted("b", resultsShape(3, 2<<10))
+			})
+		})
+	}
+}
+
+// The promise of a third must hold for runs that have filled the share while they waited, and for those that start together.
+func TestContainment_RunsSucceedBesideFailedRuns(t *testing.T) {
+	for _, trouble := range variants(unserved, healthy) {
+		t.Run(string(trouble), func(t *testing.T) {
+			withTenants(t, func(s *tenants) {
+				for _, r := range s.start("a", 2, resultsShape(12, 2<<10), rejectingResults) {
+					s.wantFailure(r, protocol.EndFailedItems)
+				}
+				runs := s.start("a", 30, fanOutShape(10, 10, 2<<10, 4<<10), trouble)
+				if trouble == healthy {
+					s.wantPromisesKept(runs...)
+					return
+				}
+				time.Sleep(2 * failureDelay)
+				s.repair(runs)
+			})
+		})
+	}
 }
 
 // wantAccepted checks that a run can start, and that it succeeds.

@@ -40,9 +40,11 @@ const (
 	unserved   trouble = "unserved"
 	paused     trouble = "paused"     // applies to the whole run
 	unapproved trouble = "unapproved" // one more message waits for a signal
+	// rejectingResults applies to the final stage, so that the run fails at its largest size.
+	rejectingResults trouble = "rejecting results"
 )
 
-func (t trouble) failsRun() bool { return t == rejecting || t == exhausting }
+func (t trouble) failsRun() bool { return t == rejecting || t == exhausting || t == rejectingResults }
 
 // shapedRun is an execution of a shape. The mutex of its tenants guards the fields from sizes on.
 type shapedRun struct {
@@ -181,7 +183,7 @@ func (s *tenants) handle(ctx context.Context, d *client.Delivery) error {
 	}
 	s.touch(0)
 	switch {
-	case isBroken && r.trouble == rejecting:
+	case isBroken && r.trouble == rejecting, !isRepaired && n == -1 && r.trouble == rejectingResults:
 		return client.Reject(errScripted)
 	case isBroken && r.trouble == exhausting:
 		return errScripted

@@ -9,7 +9,7 @@ import (
 
 // The parts of a share, or of what idle runs leave of it. docs/decisions/0082-room-for-runs.md derives them.
 const (
-	totalLimit   = 7.0 / 8  // of the share, for all runs together; the rest is for jobs and topics
+	totalLimit   = 7.0 / 8  // of the share, for all runs together; the rest is for jobs, topics and minimum shares
 	activeLimit  = 3.0 / 4  // of what idle runs leave, for the active runs together
 	firstReserve = 3.0 / 8  // of the same, for the first run, which exceeds the third that is promised to it
 	queuedLimit  = 1.0 / 4  // of the same, for the input of runs that have not begun
@@ -18,6 +18,8 @@ const (
 	// overshoot is the part of a share by which acknowledgments may exceed a limit, so that the handlers which were already
 	// running need not wait.
 	overshoot = 1.0 / 32
+	// fullLimit is the part of a share at which starts and deliveries end, so that the overshoot stays within totalLimit.
+	fullLimit = totalLimit - overshoot
 )
 
 // resource selects memory or storage from a usage.
@@ -84,8 +86,24 @@ func (p *pool) total() float64 { return p.idle + p.queued + p.active }
 // available returns what the idle runs leave of the share.
 func (p *pool) available() float64 { return p.share - p.idle }
 
-// isCrowded reports whether the idle runs leave too little for the reserve of the first run.
-func (p *pool) isCrowded() bool { return p.idle > activeLimit*p.share }
+// isFull reports whether the runs exceed fullLimit by a part of the share.
+func (p *pool) isFull(slack float64) bool { return p.total() >= (fullLimit+slack)*p.share }
+
+// isCrowded reports whether the first run may be unable to finish. The margin covers the differences between the views of
+// the shards.
+func (p *pool) isCrowded() bool {
+	return p.share > 0 && (p.idle > activeLimit*p.share || p.isFull(-smallRun))
+}
+
+// mayBorrow reports whether the first run may take the room of jobs, because runs that have stopped waiting hold its reserve.
+// If idle runs hold the reserve, or have kept what they borrowed, it must wait for them instead. Otherwise a series of failing
+// runs would fill the share.
+func (p *pool) mayBorrow() bool {
+	others := p.total() - p.first
+	haveWoken := others-p.idle > (activeLimit-firstReserve+overshoot)*p.share // more than permits grants them
+	isInDebt := others >= (totalLimit+overshoot)*p.share
+	return haveWoken && (!isInDebt || p.idle < overshoot*p.share)
+}
 
 // add records that a run has grown since the pool was summed.
 func (p *pool) add(id string, bytes float64) {
@@ -101,7 +119,7 @@ func (p *pool) add(id string, bytes float64) {
 type claim struct {
 	id       string
 	size     float64
-	expected float64 // the growth of all runs from the deliveries in flight
+	expected float64 // the growth of all runs that the pool does not show yet
 	isQueued bool
 	isIdle   bool    // its size is part of pool.idle
 	slack    float64 // the part of the share by which an acknowledgment may exceed a limit, or 0 for a delivery
@@ -111,12 +129,10 @@ type claim struct {
 // second one in the same way.
 func (p *pool) permits(c claim) bool {
 	available, slack := p.available(), c.slack*p.share
-	hasRoom := p.total() < totalLimit*p.share+slack
 	if c.id == p.ranked[0] {
-		// Runs that stop waiting can hold its reserve. It then takes the room of jobs, because no run would ever finish.
-		return c.size < activeLimit*available+slack && (hasRoom || c.size < firstReserve*available && !p.isCrowded())
+		return c.size < activeLimit*available+slack && (!p.isFull(c.slack) || c.size < firstReserve*available && p.mayBorrow())
 	}
-	room := min(activeLimit*available, totalLimit*p.share-p.idle)
+	room := min(activeLimit*available, fullLimit*p.share-p.idle)
 	left := room - max(p.first, min(firstReserve*available, room*3/4))
 	left = max(left-p.queued, left/3)
 	others := p.active - p.first + c.expected
@@ -135,10 +151,10 @@ func (p *pool) permits(c claim) bool {
 	default:
 		limit = (limit + p.second) / 2
 	}
-	return hasRoom && others < limit+slack
+	return p.total()+c.expected < fullLimit*p.share+slack && others < limit+slack
 }
 
 // admitsStart reports whether another run may be accepted.
 func (p *pool) admitsStart() bool {
-	return p.queued < queuedLimit*p.available() && p.total() < totalLimit*p.share
+	return p.queued < queuedLimit*p.available() && !p.isFull(0)
 }

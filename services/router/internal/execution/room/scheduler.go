@@ -210,7 +210,7 @@ func (s *Scheduler) shareOf(user string) *share {
 		if s.shares == nil {
 			s.shares = make(map[string]*share)
 		}
-		sh = &share{loads: s.survey.byUser[user]}
+		sh = &share{loads: s.survey.byUser[user], shards: int64(s.Shards)}
 		sh.total = totalOf(sh.loads)
 		sh.size, sh.limit = s.Quotas.RoomForRuns(user, sh.total)
 		s.shares[user] = sh
@@ -368,6 +368,6 @@ const maxProbes = 64
 func (s *Scheduler) isProbeSize(r *Run) bool {
 	sh := s.shareOf(r.User)
 	return sh.isSmall(r, overshoot/float64(maxProbes*s.Shards)) && !slices.ContainsFunc(resources[:], func(of resource) bool {
-		return of(sh.size) > 0 && float64(of(sh.total)) >= (totalLimit+overshoot)*float64(of(sh.size))
+		return of(sh.size) > 0 && float64(of(sh.total)) >= totalLimit*float64(of(sh.size))
 	})
 }

@@ -26,6 +26,7 @@ type fixture struct {
 	elsewhere   []*wire.RunLoad
 	failed      map[string]bool
 	uncommitted backlog
+	storage     int64 // the storage quota, or 0 for none
 }
 
 type backlog int
@@ -50,8 +51,9 @@ func (f *fixture) Measure(r *Run) bool {
 func (f *fixture) FailForQuota(id, _ string)  { f.failed[id] = true }
 func (f *fixture) ResumeAfterQuota(id string) { delete(f.failed, id) }
 
-func (*fixture) RoomForRuns(string, wire.Usage) (now, most wire.Usage) {
-	return memory(100), memory(100)
+func (f *fixture) RoomForRuns(string, wire.Usage) (now, most wire.Usage) {
+	quotas := wire.Usage{Memory: 100 * percent, Storage: f.storage}
+	return quotas, quotas
 }
 
 func (f *fixture) ExchangeRuns(own []wire.RunLoad) (all []*wire.RunLoad) {
@@ -90,18 +92,24 @@ func TestScheduler_DecidesWhichRunsGrow(t *testing.T) {
 		mayGrow     bool
 	}
 	for name, runs := range map[string][]run{
-		"one run up to its limit":          {{size: 74, mayGrow: true}},
-		"one run at its limit":             {{size: 75}},
-		"the others leave a reserve":       {{size: 1, mayGrow: true}, {size: 29}},
-		"the second precedes the rest":     {{size: 1, mayGrow: true}, {size: 1, mayGrow: true}, {size: 14}},
-		"small runs pass large ones":       {{size: 30, mayGrow: true}, {size: 29}, {size: 0.1, mayGrow: true}},
-		"a small old run has no reserve":   {{size: 0.1, mayGrow: true}, {size: 60, mayGrow: true}},
-		"a waiting run has no reserve":     {{class: Waiting, size: 10}, {size: 60, mayGrow: true}},
-		"a throttled run has no reserve":   {{class: Throttled, size: 10, mayGrow: true}, {size: 60, mayGrow: true}},
-		"throttled runs take turns":        {{class: Throttled, size: 10, mayGrow: true}, {class: Throttled, size: 29}},
-		"jobs keep their room":             {{class: Failed, size: 80}, {size: 8}},
-		"another application keeps room":   {{class: Failed, size: 88}, {size: 1}, {application: "b", size: 1, mayGrow: true}},
-		"woken runs cannot stop the first": {{size: 20, mayGrow: true}, {size: 35}, {size: 35}},
+		"one run up to its limit":            {{size: 74, mayGrow: true}},
+		"one run at its limit":               {{size: 75}},
+		"the others leave a reserve":         {{size: 1, mayGrow: true}, {size: 29}},
+		"the second precedes the rest":       {{size: 1, mayGrow: true}, {size: 1, mayGrow: true}, {size: 14}},
+		"small runs pass large ones":         {{size: 30, mayGrow: true}, {size: 29}, {size: 0.1, mayGrow: true}},
+		"a small old run has no reserve":     {{size: 0.1, mayGrow: true}, {size: 60, mayGrow: true}},
+		"a waiting run has no reserve":       {{class: Waiting, size: 10}, {size: 60, mayGrow: true}},
+		"a throttled run has no reserve":     {{class: Throttled, size: 10, mayGrow: true}, {size: 60, mayGrow: true}},
+		"throttled runs take turns":          {{class: Throttled, size: 10, mayGrow: true}, {class: Throttled, size: 29}},
+		"jobs keep their room":               {{class: Failed, size: 80}, {size: 8}},
+		"another application keeps room":     {{class: Failed, size: 88}, {size: 1}, {application: "b", size: 1, mayGrow: true}},
+		"woken runs cannot stop the first":   {{size: 20, mayGrow: true}, {size: 35}, {size: 35}},
+		"nor can they beside a failed run":   {{class: Failed, size: 20}, {size: 10, mayGrow: true}, {size: 58}},
+		"failed runs stop the first":         {{class: Failed, size: 50}, {size: 5}, {size: 30}},
+		"a failed borrower stops the next":   {{class: Failed, size: 30}, {size: 5}, {size: 62}},
+		"a woken borrower stops no run":      {{size: 5, mayGrow: true}, {size: 30}, {size: 62}},
+		"stopped runs leave a minimum share": {{class: Failed, size: 50}, {size: 5}, {size: 30}, {application: "b", size: 4, mayGrow: true}},
+		"an overshoot leaves all of it":      {{class: Failed, size: 90}, {application: "b", size: 4.5, mayGrow: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -116,6 +124,31 @@ func TestScheduler_DecidesWhichRunsGrow(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestScheduler_GrantsMinimumShareOfBothResources(t *testing.T) {
+	f := newFixture(t)
+	f.storage = 100 * percent
+	f.add("a", Running, 1)
+	f.add("a", Running, 40)
+	f.elsewhere = []*wire.RunLoad{{Application: "a", Failed: wire.Usage{Storage: 85 * percent}}}
+	q := f.queue(f.add("b", Running, 1))
+	f.survey()
+	shardtest.Equal(t, "is blocked", f.s.Blocks(q), false)
+}
+
+func TestScheduler_LeavesRoomToOtherShardsUntilNextSurvey(t *testing.T) {
+	f := newFixture(t)
+	f.s.Shards = 4
+	f.add("", Running, 30)
+	f.add("", Running, 1)
+	id := f.add("", Running, 1)
+	f.survey()
+	admitted := 0
+	for admitted < 100 && f.s.AdmitRecords(id, memory(1)) == nil {
+		admitted++
+	}
+	shardtest.Equal(t, "percent admitted of the 12.6 that are left", admitted, 4)
 }
 
 func TestScheduler_YieldsToOlderRunOfOtherShard(t *testing.T) {

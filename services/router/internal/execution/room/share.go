@@ -17,7 +17,9 @@ type share struct {
 	limit  wire.Usage // the same if the mesh held nothing else
 	pools  map[poolID]*[len(resources)]pool
 	total  wire.Usage
-	probes int // the small blocked runs that the current survey has let continue; see maxProbes
+	grown  wire.Usage // the part of total that the shard has added since the survey
+	shards int64      // see Scheduler.Shards
+	probes int        // the small blocked runs that the current survey has let continue; see maxProbes
 }
 
 // poolID identifies a view of a share.
@@ -47,8 +49,9 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	for i, of := range resources {
 		size := float64(of(s.size))
 		if id.isMinimum {
+			// The others can exceed totalLimit, because each shard admits an acknowledgment before it learns of the rest.
 			others := float64(of(totalOf(s.loads)) - of(totalOf(loads)))
-			size = min(minimumShare*size, (totalLimit+minimumShare)*size-others)
+			size = min(minimumShare*size, (totalLimit+overshoot+minimumShare)*size-others)
 		}
 		pools[i] = newPool(size, loads, of, id.withThrottled)
 	}
@@ -67,16 +70,20 @@ func (s *share) isRoomy(of resource, expected int64) bool {
 // permits reports whether r may grow in each resource in which growth is positive.
 func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 	for i, of := range resources {
-		var expected int64
+		expected := (s.shards - 1) * max(0, of(s.grown)) // the other shards see the same room, and may use as much
 		if slack == 0 {
-			expected = of(*r.expected)
+			expected += of(*r.expected)
 		}
 		if of(growth) <= 0 || s.isRoomy(of, expected) {
 			continue
 		}
 		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class >= Waiting, slack: slack, expected: float64(expected)}
-		p := &s.view(poolID{withThrottled: r.Class != Running})[i]
-		if !p.permits(c) && (!p.isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c)) {
+		pools := s.view(poolID{withThrottled: r.Class != Running})
+		if pools[i].permits(c) {
+			continue
+		}
+		// Runs that wait for one resource keep what they hold of the other.
+		if !pools[0].isCrowded() && !pools[1].isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c) {
 			return false
 		}
 	}
@@ -85,7 +92,8 @@ func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 
 // add records that r has grown.
 func (s *share) add(r *Run, growth wire.Usage) {
-	if s.total = s.total.Add(growth); len(s.pools) == 0 && s.isRoomy(resources[0], 0) && s.isRoomy(resources[1], 0) {
+	s.total, s.grown = s.total.Add(growth), s.grown.Add(growth)
+	if len(s.pools) == 0 && s.isRoomy(resources[0], 0) && s.isRoomy(resources[1], 0) {
 		return // the next survey counts it in time
 	}
 	for _, id := range r.pools() {
@@ -119,7 +127,7 @@ func (s *share) checkStart(application string) error {
 func (s *share) describe(index int) string {
 	p, name := &s.view(poolID{})[index], [...]string{"memory", "storage"}[index]
 	return fmt.Sprintf("of the %.1f MiB of %s that executions can use, failed ones hold %.1f MiB, waiting ones %.1f, queued ones %.1f and running ones %.1f",
-		totalLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
+		fullLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
 }
 
 // isSmall reports whether a run holds less than a part of the share.
