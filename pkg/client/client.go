@@ -84,7 +84,7 @@ type Client struct {
 }
 
 // Connect connects to the mesh's NATS server at address, for example nats://127.0.0.1:4222. It
-// returns UNAVAILABLE if the server cannot be reached within 5 s or before the deadline of ctx,
+// returns UNAVAILABLE if the server cannot be reached within 5 s or before ctx ends,
 // INVALID_ARGS if an option is invalid, and FORBIDDEN if the server rejects the credentials or its
 // certificate is not trusted.
 func Connect(ctx context.Context, address string, opts ...Option) (*Client, error) {
@@ -135,13 +135,12 @@ func (c *Client) Namespace() string { return c.namespace }
 
 // open connects to NATS and starts the client's own publisher. On failure it leaves nothing open.
 func (c *Client) open(ctx context.Context, address string, o *options) (err error) {
-	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, o)...); err != nil {
+	if c.nc, err = c.node.Connect(ctx, address, c.natsOptions(o)...); err != nil {
 		if explained := o.auth.ExplainWith(ctx, address, o.nats, err); explained != nil {
 			return explained
 		}
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
 	}
-	c.node.Attach(c.nc)
 	c.clustered = c.nc.ConnectedClusterName() != ""
 	c.secured = c.user != protocol.LocalUser || natsauth.Required(c.nc)
 	c.online.open()
@@ -173,11 +172,7 @@ func (o *options) inboxSuffix() string {
 	return "." + clientwire.PublisherToken(o.name) + "."
 }
 
-func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
-	timeout := dialTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
-	}
+func (c *Client) natsOptions(o *options) []nats.Option {
 	c.node.PingsOnDemand = true
 	defaults := []nats.Option{nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding)}
 	return append(slices.Concat(defaults, o.nats),
@@ -185,7 +180,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		c.node.Option,
 		subjectguard.Connection,
 		nats.Name(o.name),
-		nats.Timeout(timeout),
+		nats.Timeout(dialTimeout),
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // loginMonitor decides whether a refusal is permanent
 		nats.PermissionErrOnSubscribe(true),

@@ -72,9 +72,8 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	retrying, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
 	for attempt := 1; ; attempt++ {
-		nc, err := nats.Connect(o.URL, opts...)
+		nc, err := node.Connect(ctx, o.URL, opts...)
 		if err == nil {
-			node.Attach(nc)
 			return nc, nil
 		}
 		if explained := o.Auth.ExplainWith(ctx, o.URL, slices.Concat(login, o.Options), err); explained != nil {

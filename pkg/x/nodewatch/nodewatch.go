@@ -27,8 +27,8 @@ var (
 )
 
 // Watcher watches the network connections of one nats.Conn. It does nothing unless the server belongs
-// to a cluster, and it does not watch in-process or WebSocket connections. The zero value is ready to
-// use, and the methods are safe for concurrent use.
+// to a cluster, and it does not watch in-process or WebSocket connections. The zero value is ready for
+// Connect. The other methods are safe for concurrent use.
 type Watcher struct {
 	// PingsOnDemand replaces the periodic pings of nats.go, on any network connection. The watcher then pings only if
 	// expected input is missing, and closes the connection after more than MaxPingsOut intervals without input. It
@@ -42,8 +42,11 @@ type Watcher struct {
 	ignoresDiscovered bool     // as set by an earlier option
 	candidates        []string // the addresses for the current reconnect; used only by selectServer
 
+	// dialing ends if the context of Connect ends before Connect returns. It then closes the network connections.
+	dialing context.Context
+
 	mu      sync.Mutex
-	nc      *nats.Conn // nil until Attach
+	nc      *nats.Conn // nil until Connect has succeeded
 	cluster membership
 	address string       // of the latest connection, as dialed
 	next    *greetedConn // the result of the next Dial, if not nil
@@ -65,8 +68,27 @@ func (w *Watcher) Option(o *nats.Options) error {
 	return nil
 }
 
-// Attach passes the watcher its connection. Until then, reconnects use only the configured addresses.
-func (w *Watcher) Attach(nc *nats.Conn) {
+// Connect is like nats.Connect, but returns the error of ctx as soon as that ends. opts must include Option. After an
+// error, Connect may be called again.
+func (w *Watcher) Connect(ctx context.Context, url string, opts ...nats.Option) (*nats.Conn, error) {
+	dialing, interrupt := context.WithCancel(context.Background())
+	stop := context.AfterFunc(ctx, interrupt)
+	w.dialing = dialing
+	nc, err := nats.Connect(url, opts...)
+	if !stop() {
+		if err == nil {
+			nc.Close()
+		}
+		return nil, ctx.Err()
+	}
+	if err == nil {
+		w.attach(nc)
+	}
+	return nc, err
+}
+
+// attach passes the watcher its connection. Until then, reconnects use only the configured addresses.
+func (w *Watcher) attach(nc *nats.Conn) {
 	w.mu.Lock()
 	address := w.address
 	w.mu.Unlock()
@@ -94,6 +116,7 @@ func (w *Watcher) Dial(_, address string) (net.Conn, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c := &conn{Conn: raw, watcher: w, address: w.address}
+	c.detach = context.AfterFunc(w.dialing, func() { _ = raw.Close() })
 	interval := w.interval
 	if interval <= 0 { // without pings, silence means nothing
 		interval = math.MaxInt64
@@ -113,7 +136,8 @@ type conn struct {
 	net.Conn
 
 	watcher *Watcher
-	address string // as dialed
+	address string      // as dialed
+	detach  func() bool // from Watcher.dialing
 	silence silence
 	// isServerUp reports that the server has greeted a second connection since the last check.
 	isServerUp atomic.Bool
@@ -148,6 +172,7 @@ func (c *conn) Close() error {
 	c.closed = true
 	c.timer.Stop()
 	c.watcher.mu.Unlock()
+	c.detach()
 	return c.Conn.Close()
 }
 

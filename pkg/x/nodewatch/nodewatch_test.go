@@ -2,6 +2,7 @@ package nodewatch_test
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -143,14 +144,15 @@ func (f *fakeCluster) announce(node string, addresses ...string) {
 func (f *fakeCluster) connect(t *testing.T, url string) (*nats.Conn, *nodewatch.Watcher) {
 	t.Helper()
 	w := &nodewatch.Watcher{PingsOnDemand: f.pingsOnDemand}
-	nc, err := nats.Connect(url, nats.SetCustomDialer(f), nats.DontRandomize(), nats.MaxReconnects(-1), nats.Timeout(time.Minute),
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel() // the connection must outlive it
+	nc, err := w.Connect(ctx, url, nats.SetCustomDialer(f), nats.DontRandomize(), nats.MaxReconnects(-1), nats.Timeout(time.Minute),
 		nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { f.locked(func() { f.causes = append(f.causes, err) }) }),
 		nats.CustomReconnectDelay(nodewatch.Backoff(2*time.Second)), w.Option, subjectguard.Connection)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.Attach(nc)
 	t.Cleanup(nc.Close)
 	return nc, w
 }
@@ -412,5 +414,19 @@ func TestWatcher_WaitsForSingleServer(t *testing.T) {
 		f.connect(t, nodeA)
 		f.locked(func() { f.hung[nodeA] = true })
 		f.expect(t, clientwire.KeepaliveTimeout-time.Second)
+	})
+}
+
+func TestWatcher_ConnectEndsWithContext(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f, w, began := newFakeCluster("mesh"), new(nodewatch.Watcher), time.Now()
+		f.hung = map[string]bool{nodeA: true, nodeB: true}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := w.Connect(ctx, nodeA+","+nodeB, nats.SetCustomDialer(f), nats.Timeout(time.Minute),
+			nats.CustomReconnectDelay(nodewatch.Backoff(time.Second)), w.Option, subjectguard.Connection)
+		if took := time.Since(began); !errors.Is(err, context.DeadlineExceeded) || took != time.Second {
+			t.Errorf("got %v after %v, want the error of the context after 1s", err, took)
+		}
 	})
 }

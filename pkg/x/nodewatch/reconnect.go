@@ -109,7 +109,7 @@ func (w *Watcher) open(address string) (net.Conn, error) {
 	if next != nil && next.address == address && next.expiry.Stop() {
 		return next, nil
 	}
-	return w.searcher.dial(context.Background(), address)
+	return w.searcher.dial(w.dialing, address)
 }
 
 // serverURLs returns the configured URLs, followed by one for each further announced address. The
