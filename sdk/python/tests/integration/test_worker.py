@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -152,6 +153,17 @@ def test_signal_that_another_thread_receives_stops_worker(worker):
     program = worker("jobs", "--in-process")
     jobs.signal_own_thread.enqueue()
     assert program.wait(TIMEOUT) == 0
+
+
+def test_interrupt_stops_worker_that_is_connecting(start):
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it, and so would the worker
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(TIMEOUT)
+        url = f"nats://127.0.0.1:{server.getsockname()[1]}"
+        program = start("waybill-worker", "jobs", "--in-process", WAYBILL_NATS=url)
+        with server.accept()[0]:
+            program.send_signal(signal.SIGINT)
+            assert program.wait(TIMEOUT) == 130
 
 
 def test_handler_process_dies_with_worker(worker, tmp_path):

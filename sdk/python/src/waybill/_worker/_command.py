@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import http.server
 import os
+import signal
 import socket
 import sys
 import threading
@@ -197,4 +198,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except WaybillError as error:
         print(f"waybill-worker: {error}", file=sys.stderr)
         return 1
+    except KeyboardInterrupt:  # before the worker is connected, or during its shutdown
+        return 128 + signal.SIGINT
     return 0
