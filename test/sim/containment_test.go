@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
 )
@@ -78,45 +79,87 @@ func TestContainment_IdleRunsLeaveRoomForOtherApplication(t *testing.T) {
 		trouble     trouble
 		shape       shape
 		waves, runs int
+		pause       time.Duration
 	}
 	for _, c := range variants(
-		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 1, 40},
-		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 4, 16},
-		load{rejectingResults, resultsShape(19, 2<<10), 1, 40},
-		load{rejectingResults, resultsShape(4, 2<<10), 1, 120},
-		load{unapproved, resultsShape(9, 2<<10), 1, 60},
-		load{unserved, fanOutShape(10, 10, 4<<10, 0), 4, 16},
+		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 1, 40, 0},
+		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 4, 16, 3 * failureDelay},
+		load{unserved, fanOutShape(10, 10, 4<<10, 0), 4, 16, 3 * failureDelay},
+		load{unapproved, resultsShape(9, 2<<10), 1, 60, 0},
+		load{rejectingResults, resultsShape(19, 2<<10), 1, 40, 0},
+		load{rejectingResults, resultsShape(4, 2<<10), 1, 120, 0},
+		load{rejectingResults, resultsShape(28, 2<<10).withInput(400 << 10), 30, 2, time.Second / 2},
+		load{rejectingResults, fanOutShape(400, 15, 0, 8), 40, 2, 2 * time.Second}, // fills memory
 	) {
 		t.Run(fmt.Sprintf("%d × %d runs %s", c.waves, c.runs, c.trouble), func(t *testing.T) {
 			withTenants(t, func(s *tenants) {
 				for range c.waves {
 					s.start("a", c.runs, c.shape, c.trouble)
-					time.Sleep(3 * failureDelay)
+					time.Sleep(c.pause)
 				}
-				s.wantAccepted("b", resultsShape(3, 2<<10))
+				s.wantRoomForOthers()
 			})
 		})
 	}
 }
 
-// The promise of a third must hold for runs that have filled the share while they waited, and for those that start together.
+// The runs fill the share while a worker is missing. They then need loans, which they keep by failing.
+func TestContainment_FailedBorrowersLeaveRoomForOtherApplication(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		for range 3 {
+			s.start("a", 12, fanOutShape(10, 10, 2<<10, 7<<10), unserved)
+			time.Sleep(failureDelay)
+		}
+		s.mu.Lock()
+		for _, r := range s.runs {
+			r.trouble = rejectingResults
+		}
+		s.mu.Unlock()
+		s.serve("a", lateStage)
+		s.wantRoomForOthers()
+	})
+}
+
+// Each run needs less than a third of what the failed ones leave.
 func TestContainment_RunsSucceedBesideFailedRuns(t *testing.T) {
-	for _, trouble := range variants(unserved, healthy) {
-		t.Run(string(trouble), func(t *testing.T) {
+	type load struct {
+		failed, percent int
+		trouble         trouble
+		shape           shape
+	}
+	for _, c := range variants(
+		load{3, 17, unserved, fanOutShape(10, 10, 2<<10, 4<<10)},
+		load{1, 4, unserved, fanOutShape(10, 10, 2<<10, 9<<10)},
+		load{2, 20, healthy, resultsShape(12, 2<<10).withInput(20 << 10)},
+		load{4, 16, healthy, resultsShape(3, 2<<10).withInput(90 << 10)},
+	) {
+		t.Run(fmt.Sprintf("%s beside %d × %d%%", c.trouble, c.failed, c.percent), func(t *testing.T) {
 			withTenants(t, func(s *tenants) {
-				for _, r := range s.start("a", 2, resultsShape(12, 2<<10), rejectingResults) {
-					s.wantFailure(r, protocol.EndFailedItems)
+				for range c.failed {
+					s.wantFailure(s.start("a", 1, resultsShape(c.percent, 2<<10), rejectingResults)[0], protocol.EndFailedItems)
 				}
-				runs := s.start("a", 30, fanOutShape(10, 10, 2<<10, 4<<10), trouble)
-				if trouble == healthy {
-					s.wantPromisesKept(runs...)
-					return
-				}
-				time.Sleep(2 * failureDelay)
+				runs := s.start("a", 30, c.shape, c.trouble)
+				time.Sleep(failureDelay)
 				s.repair(runs)
 			})
 		})
 	}
+}
+
+// wantRoomForOthers waits until no handler runs any more. It then checks that another application's run succeeds, and that
+// a backlog of jobs is accepted. The bystander's queues are empty, and could therefore overdraw the storage quota.
+func (s *tenants) wantRoomForOthers() {
+	s.Helper()
+	for s.touch(0); s.sinceLastWork() < 3*failureDelay; {
+		time.Sleep(time.Second)
+	}
+	s.wantAccepted("b", resultsShape(3, 2<<10))
+	const backlog = "backlog"
+	_, err := s.producer.Define(s.Context(), backlog)
+	for i := 0; i < 32 && err == nil; i++ {
+		_, err = s.producer.Publish(s.Context(), client.Job(backlog, protocol.DefaultNamespace, backlog), fmt.Appendf(nil, "%-1024d", i))
+	}
+	s.must(err)
 }
 
 // wantAccepted checks that a run can start, and that it succeeds.

@@ -40,10 +40,11 @@ var stageSpeeds = map[string]struct {
 
 // shape is a pipeline whose messages are numbered within their stage.
 type shape struct {
-	name     string
-	first    string // the stage of the input, which has the numbers from 0
-	inputs   int
-	messages int // that a successful run acknowledges, without its final stage
+	name      string
+	first     string // the stage of the input, which has the numbers from 0
+	inputs    int
+	inputSize int // of each, in bytes
+	messages  int // that a successful run acknowledges, without its final stage
 	// isRecursive permits the reason quota on a remote broker, which cannot deliver depth first.
 	isRecursive bool
 	// handle emits the follow-ups of message n of a stage, and returns the size of its result.
@@ -154,6 +155,12 @@ func treeShape(depth, size int) shape {
 func resultsShape(percent, resultSize int) shape {
 	const copies = 10
 	return fanOutShape(max(1, smallQuota*percent/100/resultSize/copies), copies, 0, resultSize)
+}
+
+// withInput returns s with an input of the given size in bytes.
+func (s shape) withInput(size int) shape {
+	s.inputSize = size / s.inputs
+	return s
 }
 
 // randomShape returns a shape that needs at most 15% of smallQuota if its backlog is bounded, and otherwise up to twice it.

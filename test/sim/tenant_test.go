@@ -157,7 +157,7 @@ func (r *shapedRun) request() client.Start {
 		OnEnd: &client.Message{To: client.Job(endQueue, protocol.DefaultNamespace, endQueue)},
 	}
 	for n := range r.inputs {
-		start.Input = append(start.Input, client.Message{To: client.Queue(r.id, r.application+"."+r.first), Data: []byte(strconv.Itoa(n))})
+		start.Input = append(start.Input, client.Message{To: client.Queue(r.id, r.application+"."+r.first), Data: fmt.Appendf(nil, "%-*d", r.inputSize, n)})
 	}
 	return start
 }
@@ -208,6 +208,12 @@ func (s *tenants) touch(linger time.Duration) {
 	s.lastWork = slices.MaxFunc([]time.Time{s.lastWork, time.Now().Add(linger)}, time.Time.Compare)
 }
 
+func (s *tenants) sinceLastWork() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Since(s.lastWork)
+}
+
 // acknowledge replaces a message in the backlog with its new follow-ups.
 func (r *shapedRun) acknowledge(done unit, followUps map[unit]int) {
 	if size, isKnown := r.sizes[done]; isKnown && size >= 0 {
@@ -246,12 +252,12 @@ func (s *tenants) awaitEnd(r *shapedRun, sequence int64) protocol.RunEnd {
 	s.touch(0)
 	for ; ; time.Sleep(250 * time.Millisecond) {
 		s.mu.Lock()
-		ends, isStuck := r.ends, time.Since(s.lastWork) > time.Minute
+		ends := r.ends
 		s.mu.Unlock()
 		if i := slices.IndexFunc(ends, func(e protocol.RunEnd) bool { return e.Sequence == sequence }); i >= 0 {
 			return ends[i]
 		}
-		if isStuck {
+		if s.sinceLastWork() > time.Minute {
 			s.wantBounded(r)
 			s.logUnfinished()
 			s.Fatalf("%v: got no handler for a minute, want an outcome", r)

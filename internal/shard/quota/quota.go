@@ -50,10 +50,6 @@ func (b *budget) ratio(held, cost, user int64) float64 {
 	}
 }
 
-func (b *budget) fits(held, cost, user int64) bool {
-	return held+cost == 0 || b.ratio(held, cost, user) <= 1
-}
-
 // Tracker is one router's view of the backlog of the whole mesh. It tracks usage
 // per shard, so a failover does not count a backlog twice and the backlog of a
 // stopped service still counts. It is safe for concurrent use.
@@ -177,12 +173,12 @@ func (s *Shard) Set(u wire.Usage) {
 // destination's current backlog. Admit returns QUOTA_EXCEEDED, and charges nothing, if the publish
 // does not fit.
 func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) error {
-	t, user := s.tracker, share.usage()
-	if !t.memory.fits(held.Memory, cost.Memory, user.Memory) {
+	t := s.tracker
+	if !t.fits(&t.memory, memoryOf, held, cost, share) {
 		return t.memory.exceeded("memory", destination, held.Memory, t.holders(share, memoryOf), "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
 	}
 	mayOverdraw := share.User == "" && t.storage.fitsOverdraft(held.Storage, cost.Storage) // a user has its minimum share instead
-	if !mayOverdraw && !t.storage.fits(held.Storage, cost.Storage, user.Storage) {
+	if !mayOverdraw && !t.fits(&t.storage, storageOf, held, cost, share) {
 		return t.storage.exceeded("storage", destination, held.Storage, t.holders(share, storageOf), *t.storageRemedy.Load())
 	}
 	s.memory.Add(cost.Memory)

@@ -4,22 +4,23 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // The parts of a share, or of what idle runs leave of it. docs/decisions/0082-room-for-runs.md derives them.
 const (
-	totalLimit   = 7.0 / 8  // of the share, for all runs together; the rest is for jobs, topics and minimum shares
-	activeLimit  = 3.0 / 4  // of what idle runs leave, for the active runs together
-	firstReserve = 3.0 / 8  // of the same, for the first run, which exceeds the third that is promised to it
-	queuedLimit  = 1.0 / 4  // of the same, for the input of runs that have not begun
-	minimumShare = 1.0 / 16 // of the share, for an application beside others that hold the rest
+	totalLimit   = quota.RunLimit // of the share, for all runs together; the rest is for jobs and topics
+	activeLimit  = 3.0 / 4        // of what idle runs leave, for the active runs together
+	firstReserve = 3.0 / 8        // of the same, for the first run, which exceeds the third that is promised to it
+	queuedLimit  = 1.0 / 4        // of the same, for the input of runs that have not begun
+	minimumShare = 1.0 / 16       // of the share, for an application beside others that hold the rest
 	smallRun     = 1.0 / 256
 	// overshoot is the part of a share by which acknowledgments may exceed a limit, so that the handlers which were already
 	// running need not wait.
 	overshoot = 1.0 / 32
-	// fullLimit is the part of a share at which starts and deliveries end, so that the overshoot stays within totalLimit.
-	fullLimit = totalLimit - overshoot
+	// outerLimit is the part of a crowded share up to which minimum shares are granted. It leaves one beside the largest loan.
+	outerLimit = 4.0 / 3
 )
 
 // resource selects memory or storage from a usage.
@@ -86,23 +87,12 @@ func (p *pool) total() float64 { return p.idle + p.queued + p.active }
 // available returns what the idle runs leave of the share.
 func (p *pool) available() float64 { return p.share - p.idle }
 
-// isFull reports whether the runs exceed fullLimit by a part of the share.
-func (p *pool) isFull(slack float64) bool { return p.total() >= (fullLimit+slack)*p.share }
-
-// isCrowded reports whether the first run may be unable to finish. The margin covers the differences between the views of
-// the shards.
+// isCrowded reports whether the first run gets no loan. That is so if the idle runs leave too little for its reserve, or if
+// borrowers have become idle with what they borrowed. All runs together may owe one reserve.
 func (p *pool) isCrowded() bool {
-	return p.share > 0 && (p.idle > activeLimit*p.share || p.isFull(-smallRun))
-}
-
-// mayBorrow reports whether the first run may take the room of jobs, because runs that have stopped waiting hold its reserve.
-// If idle runs hold the reserve, or have kept what they borrowed, it must wait for them instead. Otherwise a series of failing
-// runs would fill the share.
-func (p *pool) mayBorrow() bool {
-	others := p.total() - p.first
-	haveWoken := others-p.idle > (activeLimit-firstReserve+overshoot)*p.share // more than permits grants them
-	isInDebt := others >= (totalLimit+overshoot)*p.share
-	return haveWoken && (!isInDebt || p.idle < overshoot*p.share)
+	queued := min(p.queued, queuedLimit*p.available()) // the shards can accept more in a burst, which is no debt
+	owed := p.idle + p.active + queued - (totalLimit+overshoot)*p.share
+	return p.idle > activeLimit*p.share || p.idle > overshoot*p.share && owed > firstReserve*p.available()
 }
 
 // add records that a run has grown since the pool was summed.
@@ -130,9 +120,11 @@ type claim struct {
 func (p *pool) permits(c claim) bool {
 	available, slack := p.available(), c.slack*p.share
 	if c.id == p.ranked[0] {
-		return c.size < activeLimit*available+slack && (!p.isFull(c.slack) || c.size < firstReserve*available && p.mayBorrow())
+		// Other runs can hold its reserve. It then borrows from beyond the share, because no run would ever finish.
+		hasRoom := p.total() < totalLimit*p.share+slack
+		return c.size < activeLimit*available+slack && (hasRoom || c.size < firstReserve*available && !p.isCrowded())
 	}
-	room := min(activeLimit*available, fullLimit*p.share-p.idle)
+	room := min(activeLimit*available, totalLimit*p.share-p.idle)
 	left := room - max(p.first, min(firstReserve*available, room*3/4))
 	left = max(left-p.queued, left/3)
 	others := p.active - p.first + c.expected
@@ -151,10 +143,10 @@ func (p *pool) permits(c claim) bool {
 	default:
 		limit = (limit + p.second) / 2
 	}
-	return p.total()+c.expected < fullLimit*p.share+slack && others < limit+slack
+	return p.total()+c.expected < totalLimit*p.share+slack && others < limit+slack
 }
 
 // admitsStart reports whether another run may be accepted.
 func (p *pool) admitsStart() bool {
-	return p.queued < queuedLimit*p.available() && !p.isFull(0)
+	return p.queued < queuedLimit*p.available() && p.total() < totalLimit*p.share
 }

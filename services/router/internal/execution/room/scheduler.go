@@ -210,7 +210,7 @@ func (s *Scheduler) shareOf(user string) *share {
 		if s.shares == nil {
 			s.shares = make(map[string]*share)
 		}
-		sh = &share{loads: s.survey.byUser[user], shards: int64(s.Shards)}
+		sh = &share{loads: s.survey.byUser[user]}
 		sh.total = totalOf(sh.loads)
 		sh.size, sh.limit = s.Quotas.RoomForRuns(user, sh.total)
 		s.shares[user] = sh
@@ -227,11 +227,11 @@ func (s *Scheduler) CheckStart(user, application string) error {
 	return s.shareOf(user).checkStart(application)
 }
 
-func (s *Scheduler) permits(r *Run, growth wire.Usage, slack float64) bool {
+func (s *Scheduler) permits(r *Run, growth wire.Usage, slack float64, peers int) bool {
 	if r.IsOversized {
 		return growth.Memory <= 0 && growth.Storage <= 0
 	}
-	return r.isProbe && s.isProbeSize(r) || s.shareOf(r.User).permits(r, growth, slack)
+	return r.isProbe && s.isProbeSize(r) || s.shareOf(r.User).permits(r, growth, slack, peers)
 }
 
 // Blocks reports whether q must deliver nothing now. If so, q is dispatched again when that may have changed.
@@ -253,11 +253,11 @@ func (s *Scheduler) Blocks(q *queue.Queue) bool {
 func (s *Scheduler) blocks(r *Run, rt *route) bool {
 	switch {
 	case rt.attempts > 0:
-		return !s.permits(r, rt.growth, 0)
+		return !s.permits(r, rt.growth, 0, s.Shards-1)
 	case r.HasBegun && rt.queue.InFlight() == 0: // one delivery shows whether the route grows the run
 		return false
 	default:
-		return !s.permits(r, wire.Usage{Memory: 1, Storage: 1}, 0)
+		return !s.permits(r, wire.Usage{Memory: 1, Storage: 1}, 0, s.Shards-1)
 	}
 }
 
@@ -265,7 +265,7 @@ var errNoRoom = protocol.Errorf(protocol.CodeQuotaExceeded, "the execution has n
 
 // Admit returns QUOTA_EXCEEDED if an acknowledgment of q must wait, because the estimates have let too many handlers start.
 func (s *Scheduler) Admit(q *queue.Queue, c Change) error {
-	if r := s.runOf(q); r != nil && !s.permits(r, r.sizeOf(c).Add(r.ownMessage()), overshoot) {
+	if r := s.runOf(q); r != nil && !s.permits(r, r.sizeOf(c).Add(r.ownMessage()), overshoot, s.Shards-1) {
 		s.survey.isNeeded = true
 		return errNoRoom
 	}
@@ -278,7 +278,7 @@ func (s *Scheduler) AdmitRecords(execution string, growth wire.Usage) error {
 	if r == nil {
 		return nil
 	}
-	if s.survey.isNeeded = true; !s.permits(r, growth, 0) {
+	if s.survey.isNeeded = true; !s.permits(r, growth, 0, 0) { // a client gets the refusal, so it must not rest on a guess
 		return errNoRoom
 	}
 	r.Size, r.staged = r.Size.Add(growth), r.staged.Add(growth)
@@ -368,6 +368,6 @@ const maxProbes = 64
 func (s *Scheduler) isProbeSize(r *Run) bool {
 	sh := s.shareOf(r.User)
 	return sh.isSmall(r, overshoot/float64(maxProbes*s.Shards)) && !slices.ContainsFunc(resources[:], func(of resource) bool {
-		return of(sh.size) > 0 && float64(of(sh.total)) >= totalLimit*float64(of(sh.size))
+		return of(sh.size) > 0 && float64(of(sh.total)) >= (totalLimit+overshoot)*float64(of(sh.size))
 	})
 }

@@ -92,24 +92,23 @@ func TestScheduler_DecidesWhichRunsGrow(t *testing.T) {
 		mayGrow     bool
 	}
 	for name, runs := range map[string][]run{
-		"one run up to its limit":            {{size: 74, mayGrow: true}},
-		"one run at its limit":               {{size: 75}},
-		"the others leave a reserve":         {{size: 1, mayGrow: true}, {size: 29}},
-		"the second precedes the rest":       {{size: 1, mayGrow: true}, {size: 1, mayGrow: true}, {size: 14}},
-		"small runs pass large ones":         {{size: 30, mayGrow: true}, {size: 29}, {size: 0.1, mayGrow: true}},
-		"a small old run has no reserve":     {{size: 0.1, mayGrow: true}, {size: 60, mayGrow: true}},
-		"a waiting run has no reserve":       {{class: Waiting, size: 10}, {size: 60, mayGrow: true}},
-		"a throttled run has no reserve":     {{class: Throttled, size: 10, mayGrow: true}, {size: 60, mayGrow: true}},
-		"throttled runs take turns":          {{class: Throttled, size: 10, mayGrow: true}, {class: Throttled, size: 29}},
-		"jobs keep their room":               {{class: Failed, size: 80}, {size: 8}},
-		"another application keeps room":     {{class: Failed, size: 88}, {size: 1}, {application: "b", size: 1, mayGrow: true}},
-		"woken runs cannot stop the first":   {{size: 20, mayGrow: true}, {size: 35}, {size: 35}},
-		"nor can they beside a failed run":   {{class: Failed, size: 20}, {size: 10, mayGrow: true}, {size: 58}},
-		"failed runs stop the first":         {{class: Failed, size: 50}, {size: 5}, {size: 30}},
-		"a failed borrower stops the next":   {{class: Failed, size: 30}, {size: 5}, {size: 62}},
-		"a woken borrower stops no run":      {{size: 5, mayGrow: true}, {size: 30}, {size: 62}},
-		"stopped runs leave a minimum share": {{class: Failed, size: 50}, {size: 5}, {size: 30}, {application: "b", size: 4, mayGrow: true}},
-		"an overshoot leaves all of it":      {{class: Failed, size: 90}, {application: "b", size: 4.5, mayGrow: true}},
+		"one run up to its limit":          {{size: 74, mayGrow: true}},
+		"one run at its limit":             {{size: 75}},
+		"the others leave a reserve":       {{size: 1, mayGrow: true}, {size: 29}},
+		"the second precedes the rest":     {{size: 1, mayGrow: true}, {size: 1, mayGrow: true}, {size: 14}},
+		"small runs pass large ones":       {{size: 30, mayGrow: true}, {size: 29}, {size: 0.1, mayGrow: true}},
+		"a small old run has no reserve":   {{size: 0.1, mayGrow: true}, {size: 60, mayGrow: true}},
+		"a waiting run has no reserve":     {{class: Waiting, size: 10}, {size: 60, mayGrow: true}},
+		"a throttled run has no reserve":   {{class: Throttled, size: 10, mayGrow: true}, {size: 60, mayGrow: true}},
+		"throttled runs take turns":        {{class: Throttled, size: 10, mayGrow: true}, {class: Throttled, size: 29}},
+		"jobs keep their room":             {{class: Failed, size: 80}, {size: 8}},
+		"another application keeps room":   {{class: Failed, size: 88}, {size: 1}, {application: "b", size: 1, mayGrow: true}},
+		"woken runs cannot stop the first": {{size: 20, mayGrow: true}, {size: 35}, {size: 35}},
+		"nor can they beside failed runs":  {{class: Failed, size: 50}, {size: 15, mayGrow: true}, {size: 38}},
+		"a failed borrower stops the next": {{class: Failed, size: 40}, {size: 5}, {size: 70}},
+		"a woken borrower stops no run":    {{size: 5, mayGrow: true}, {size: 60}, {size: 65}},
+		"a loan leaves the minimum share":  {{class: Failed, size: 40}, {size: 5}, {size: 80}, {application: "b", size: 4, mayGrow: true}},
+		"an overshoot leaves all of it":    {{class: Failed, size: 90}, {application: "b", size: 4.5, mayGrow: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -144,11 +143,12 @@ func TestScheduler_LeavesRoomToOtherShardsUntilNextSurvey(t *testing.T) {
 	f.add("", Running, 1)
 	id := f.add("", Running, 1)
 	f.survey()
-	admitted := 0
-	for admitted < 100 && f.s.AdmitRecords(id, memory(1)) == nil {
-		admitted++
+	q, grown := f.queue(id), 0
+	for ; grown < 100 && !f.s.Blocks(q); grown++ {
+		f.s.Stored(q, Change{Records: memory(1)})
 	}
-	shardtest.Equal(t, "percent admitted of the 12.6 that are left", admitted, 4)
+	shardtest.Equal(t, "percent used of the 12.6 that are left", grown, 4)
+	shardtest.Equal(t, "refusal of a signal", f.s.AdmitRecords(id, memory(1)), nil)
 }
 
 func TestScheduler_YieldsToOlderRunOfOtherShard(t *testing.T) {
@@ -225,6 +225,15 @@ func TestScheduler_RefusesStartsOfFullApplication(t *testing.T) {
 		shardtest.Equal(t, name+": its own", protocol.CodeOf(f.s.CheckStart("", "a")), protocol.CodeQuotaExceeded)
 		shardtest.Equal(t, name+": another's", f.s.CheckStart("", "b"), nil)
 	}
+}
+
+func TestScheduler_AcceptsStartsBeyondShareOnlyIfCrowded(t *testing.T) {
+	f := newFixture(t)
+	f.elsewhere = []*wire.RunLoad{{Application: "a", Queued: memory(100)}}
+	shardtest.Equal(t, "beside input", protocol.CodeOf(f.s.CheckStart("", "b")), protocol.CodeQuotaExceeded)
+	f.elsewhere = []*wire.RunLoad{{Application: "a", Failed: memory(120)}}
+	f.survey()
+	shardtest.Equal(t, "beside failed runs", f.s.CheckStart("", "b"), nil)
 }
 
 func TestScheduler_HasNoTimerWithoutRuns(t *testing.T) {

@@ -18,7 +18,6 @@ type share struct {
 	pools  map[poolID]*[len(resources)]pool
 	total  wire.Usage
 	grown  wire.Usage // the part of total that the shard has added since the survey
-	shards int64      // see Scheduler.Shards
 	probes int        // the small blocked runs that the current survey has let continue; see maxProbes
 }
 
@@ -42,16 +41,18 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	if pools := s.pools[id]; pools != nil {
 		return pools
 	}
-	pools, loads := new([len(resources)]pool), s.loads
+	pools, loads, limit := new([len(resources)]pool), s.loads, totalLimit+minimumShare
 	if id.isMinimum {
+		if s.isCrowded(id.withThrottled) {
+			limit = outerLimit
+		}
 		loads = slices.DeleteFunc(slices.Clone(loads), func(l *wire.RunLoad) bool { return l.Application != id.application })
 	}
 	for i, of := range resources {
 		size := float64(of(s.size))
 		if id.isMinimum {
-			// The others can exceed totalLimit, because each shard admits an acknowledgment before it learns of the rest.
 			others := float64(of(totalOf(s.loads)) - of(totalOf(loads)))
-			size = min(minimumShare*size, (totalLimit+overshoot+minimumShare)*size-others)
+			size = min(minimumShare*size, limit*size-others)
 		}
 		pools[i] = newPool(size, loads, of, id.withThrottled)
 	}
@@ -62,15 +63,21 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	return pools
 }
 
+// isCrowded reports whether either resource is crowded. Runs that wait for one keep what they hold of the other.
+func (s *share) isCrowded(withThrottled bool) bool {
+	return slices.ContainsFunc(s.view(poolID{withThrottled: withThrottled})[:], func(p pool) bool { return p.share > 0 && p.isCrowded() })
+}
+
 // isRoomy reports whether the runs hold so little of a resource, after the expected growth, that no rule can limit them.
 func (s *share) isRoomy(of resource, expected int64) bool {
 	return of(s.size) == 0 || of(s.total)+expected < of(s.size)/16
 }
 
-// permits reports whether r may grow in each resource in which growth is positive.
-func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
+// permits reports whether r may grow in each resource in which growth is positive. The other shards see the same room, so
+// each of the given number of peers is assumed to have used as much of it as this one.
+func (s *share) permits(r *Run, growth wire.Usage, slack float64, peers int) bool {
 	for i, of := range resources {
-		expected := (s.shards - 1) * max(0, of(s.grown)) // the other shards see the same room, and may use as much
+		expected := int64(peers) * max(0, of(s.grown))
 		if slack == 0 {
 			expected += of(*r.expected)
 		}
@@ -78,12 +85,8 @@ func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 			continue
 		}
 		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class >= Waiting, slack: slack, expected: float64(expected)}
-		pools := s.view(poolID{withThrottled: r.Class != Running})
-		if pools[i].permits(c) {
-			continue
-		}
-		// Runs that wait for one resource keep what they hold of the other.
-		if !pools[0].isCrowded() && !pools[1].isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c) {
+		all, own := poolID{withThrottled: r.Class != Running}, poolID{r.Class != Running, true, r.Application}
+		if !s.view(all)[i].permits(c) && (!s.isCrowded(all.withThrottled) || !s.view(own)[i].permits(c)) {
 			return false
 		}
 	}
@@ -127,7 +130,7 @@ func (s *share) checkStart(application string) error {
 func (s *share) describe(index int) string {
 	p, name := &s.view(poolID{})[index], [...]string{"memory", "storage"}[index]
 	return fmt.Sprintf("of the %.1f MiB of %s that executions can use, failed ones hold %.1f MiB, waiting ones %.1f, queued ones %.1f and running ones %.1f",
-		fullLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
+		totalLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
 }
 
 // isSmall reports whether a run holds less than a part of the share.
