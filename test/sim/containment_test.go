@@ -120,7 +120,7 @@ func TestContainment_FailedBorrowersLeaveRoomForOtherApplication(t *testing.T) {
 	})
 }
 
-// Each run needs less than a third of what the failed ones leave.
+// Each run needs less than a third of what the failed ones and the summaries leave.
 func TestContainment_RunsSucceedBesideFailedRuns(t *testing.T) {
 	type load struct {
 		failed, percent int
@@ -131,7 +131,7 @@ func TestContainment_RunsSucceedBesideFailedRuns(t *testing.T) {
 		load{3, 17, unserved, fanOutShape(10, 10, 2<<10, 4<<10)},
 		load{1, 4, unserved, fanOutShape(10, 10, 2<<10, 9<<10)},
 		load{2, 20, healthy, resultsShape(12, 2<<10).withInput(20 << 10)},
-		load{4, 16, healthy, resultsShape(3, 2<<10).withInput(90 << 10)},
+		load{4, 15, healthy, resultsShape(3, 2<<10).withInput(90 << 10)},
 	) {
 		t.Run(fmt.Sprintf("%s beside %d × %d%%", c.trouble, c.failed, c.percent), func(t *testing.T) {
 			withTenants(t, func(s *tenants) {
