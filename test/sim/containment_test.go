@@ -86,6 +86,7 @@ func TestContainment_IdleRunsLeaveRoomForOtherApplication(t *testing.T) {
 		load{rejecting, fanOutShape(10, 10, 4<<10, 0), 4, 16, 3 * failureDelay},
 		load{unserved, fanOutShape(10, 10, 4<<10, 0), 4, 16, 3 * failureDelay},
 		load{unapproved, resultsShape(9, 2<<10), 1, 60, 0},
+		load{unapproved, resultsShape(20, 2<<10).withInput(100 << 10), 30, 2, time.Second / 2},
 		load{rejectingResults, resultsShape(19, 2<<10), 1, 40, 0},
 		load{rejectingResults, resultsShape(4, 2<<10), 1, 120, 0},
 		load{rejectingResults, resultsShape(28, 2<<10).withInput(400 << 10), 30, 2, time.Second / 2},
@@ -106,18 +107,39 @@ func TestContainment_IdleRunsLeaveRoomForOtherApplication(t *testing.T) {
 // The runs fill the share while a worker is missing. They then need loans, which they keep by failing.
 func TestContainment_FailedBorrowersLeaveRoomForOtherApplication(t *testing.T) {
 	withTenants(t, func(s *tenants) {
-		for range 3 {
-			s.start("a", 12, fanOutShape(10, 10, 2<<10, 7<<10), unserved)
-			time.Sleep(failureDelay)
-		}
+		runs := s.fillWhileUnserved()
 		s.mu.Lock()
-		for _, r := range s.runs {
+		for _, r := range runs {
 			r.trouble = rejectingResults
 		}
 		s.mu.Unlock()
 		s.serve("a", lateStage)
 		s.wantRoomForOthers()
 	})
+}
+
+// Minimum shares must not use up the reserve from which the oldest run borrows when its worker returns.
+func TestContainment_RunsSucceedBesideManyWaitingApplications(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		runs := s.fillWhileUnserved()
+		for i := range 36 {
+			s.start(fmt.Sprint("small", i/3), 1, fanOutShape(1, 10, 7<<10, 0), unserved)
+			time.Sleep(time.Second / 2)
+		}
+		s.serve("a", lateStage)
+		for _, r := range runs {
+			s.wantSuccess(r, 1)
+		}
+	})
+}
+
+// fillWhileUnserved fills the share with runs that wait for a worker, and that will each need a sixth of it.
+func (s *tenants) fillWhileUnserved() (runs []*shapedRun) {
+	for range 3 {
+		runs = append(runs, s.start("a", 12, fanOutShape(10, 10, 2<<10, 7<<10), unserved)...)
+		time.Sleep(failureDelay)
+	}
+	return runs
 }
 
 // Each run needs less than a third of what the failed ones and the summaries leave.

@@ -19,8 +19,6 @@ const (
 	// overshoot is the part of a share by which acknowledgments may exceed a limit, so that the handlers which were already
 	// running need not wait.
 	overshoot = 1.0 / 32
-	// outerLimit is the part of a crowded share up to which minimum shares are granted. It leaves one beside the largest loan.
-	outerLimit = 4.0 / 3
 )
 
 // resource selects memory or storage from a usage.
@@ -87,12 +85,14 @@ func (p *pool) total() float64 { return p.idle + p.queued + p.active }
 // available returns what the idle runs leave of the share.
 func (p *pool) available() float64 { return p.share - p.idle }
 
-// isCrowded reports whether the first run gets no loan. That is so if the idle runs leave too little for its reserve, or if
-// borrowers have become idle with what they borrowed. All runs together may owe one reserve.
+// isCrowded reports whether the first run gets no further loan because of the idle runs. They may leave too little for its
+// reserve or for its size, or they may have kept their own loans. All runs together may owe one reserve.
 func (p *pool) isCrowded() bool {
 	queued := min(p.queued, queuedLimit*p.available()) // the shards can accept more in a burst, which is no debt
 	owed := p.idle + p.active + queued - (totalLimit+overshoot)*p.share
-	return p.idle > activeLimit*p.share || p.idle > overshoot*p.share && owed > firstReserve*p.available()
+	reserve := firstReserve * p.available()
+	isExhausted := owed > reserve || p.first >= reserve && p.total() >= totalLimit*p.share
+	return p.idle > activeLimit*p.share || p.idle > overshoot*p.share && isExhausted
 }
 
 // add records that a run has grown since the pool was summed.

@@ -108,6 +108,7 @@ func TestScheduler_DecidesWhichRunsGrow(t *testing.T) {
 		"a failed borrower stops the next": {{class: Failed, size: 40}, {size: 5}, {size: 70}},
 		"a woken borrower stops no run":    {{size: 5, mayGrow: true}, {size: 60}, {size: 65}},
 		"a loan leaves the minimum share":  {{class: Failed, size: 40}, {size: 5}, {size: 80}, {application: "b", size: 4, mayGrow: true}},
+		"a used loan leaves it too":        {{class: Waiting, size: 50}, {size: 20}, {size: 30}, {application: "b", size: 4, mayGrow: true}},
 		"an overshoot leaves all of it":    {{class: Failed, size: 90}, {application: "b", size: 4.5, mayGrow: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -231,9 +232,12 @@ func TestScheduler_AcceptsStartsBeyondShareOnlyIfCrowded(t *testing.T) {
 	f := newFixture(t)
 	f.elsewhere = []*wire.RunLoad{{Application: "a", Queued: memory(100)}}
 	shardtest.Equal(t, "beside input", protocol.CodeOf(f.s.CheckStart("", "b")), protocol.CodeQuotaExceeded)
-	f.elsewhere = []*wire.RunLoad{{Application: "a", Failed: memory(120)}}
+	f.elsewhere = []*wire.RunLoad{{Application: "a", Failed: memory(100)}}
 	f.survey()
 	shardtest.Equal(t, "beside failed runs", f.s.CheckStart("", "b"), nil)
+	f.elsewhere = append(f.elsewhere, &wire.RunLoad{Application: "c", Queued: memory(20)})
+	f.survey()
+	shardtest.Equal(t, "beside a used minimum share", protocol.CodeOf(f.s.CheckStart("", "b")), protocol.CodeQuotaExceeded)
 }
 
 func TestScheduler_HasNoTimerWithoutRuns(t *testing.T) {

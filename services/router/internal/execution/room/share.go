@@ -41,18 +41,15 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	if pools := s.pools[id]; pools != nil {
 		return pools
 	}
-	pools, loads, limit := new([len(resources)]pool), s.loads, totalLimit+minimumShare
+	pools, loads := new([len(resources)]pool), s.loads
 	if id.isMinimum {
-		if s.isCrowded(id.withThrottled) {
-			limit = outerLimit
-		}
 		loads = slices.DeleteFunc(slices.Clone(loads), func(l *wire.RunLoad) bool { return l.Application != id.application })
 	}
 	for i, of := range resources {
 		size := float64(of(s.size))
 		if id.isMinimum {
 			others := float64(of(totalOf(s.loads)) - of(totalOf(loads)))
-			size = min(minimumShare*size, limit*size-others)
+			size = min(minimumShare*size, s.baseOfMinimumShares(of, id.withThrottled)+minimumShare*size-others)
 		}
 		pools[i] = newPool(size, loads, of, id.withThrottled)
 	}
@@ -61,6 +58,25 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	}
 	s.pools[id] = pools
 	return pools
+}
+
+// baseOfMinimumShares returns the amount beyond which all applications together get one minimum share. It includes the loans
+// that large applications have kept. It excludes the minimum shares themselves, which would otherwise use up the reserve for loans.
+func (s *share) baseOfMinimumShares(of resource, withThrottled bool) float64 {
+	size, large := float64(of(s.size)), 0.0
+	if !s.isCrowded(withThrottled) {
+		return totalLimit * size
+	}
+	begun := make(map[string]int64) // by application; one large input can exceed a minimum share
+	for _, l := range s.loads {
+		begun[l.Application] += of(l.Total()) - of(l.Queued)
+	}
+	for _, l := range s.loads {
+		if float64(begun[l.Application]) > 2*minimumShare*size {
+			large += float64(of(l.Total()))
+		}
+	}
+	return min(max(large, totalLimit*size), (totalLimit+overshoot+firstReserve)*size)
 }
 
 // isCrowded reports whether either resource is crowded. Runs that wait for one keep what they hold of the other.
