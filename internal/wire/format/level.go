@@ -3,7 +3,7 @@ package format
 // The format levels of this build. docs/reference/compatibility.md describes how to add a level.
 const (
 	// Newest is the highest level that this build reads and writes. A new mesh starts at this level.
-	Newest Level = 6
+	Newest Level = 7
 	// Oldest is the lowest level of a mesh that this build can join, and of a backup that it can restore.
 	Oldest Level = 6
 )
@@ -12,5 +12,26 @@ const (
 const olderDataRemedy = "there is no upgrade path, so drain the mesh with Waybill 0.3.0 (commit e5b608dd), whose upgrade guide covers data below level 4, " +
 	"and then start this version with new data (see docs/how-to/upgrade.md#replace-a-mesh-of-an-older-format)"
 
+// The features of level 7.
+const (
+	SignalQueues     Feature = "signal-queues"
+	HeldEndings      Feature = "held-endings"
+	LateFollowUps    Feature = "late-follow-ups"
+	OrderedInput     Feature = "ordered-input"
+	KeptSubscribers  Feature = "kept-subscribers"
+	KeptDeclarations Feature = "kept-declarations"
+	UniqueSuccessors Feature = "unique-successors"
+	WebhookRetries   Feature = "webhook-retries"
+)
+
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
-var features = []Requirement{}
+var features = []Requirement{
+	{SignalQueues, 7, "Each wait takes one signal, and signals can have ids"},
+	{HeldEndings, 7, "An on_end job waits until its run's handlers have stopped"},
+	{LateFollowUps, 7, "A follow-up that is emitted after its handler has returned becomes a failed item"},
+	{OrderedInput, 7, "A close does not overtake the input of its run"},
+	{KeptSubscribers, 7, "A subscriber with a stable name receives its topic while it is offline"},
+	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
+	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
+	{WebhookRetries, 7, "A webhook is retried for a day"},
+}
