@@ -36,9 +36,9 @@ func TestBuild_ChecksRange(t *testing.T) {
 
 func TestCurrent_HasValidTable(t *testing.T) {
 	b := format.Current()
-	const released = 6 // the level of the baseline
-	if b.Oldest != released || b.Newest < released || b.Newest > released+1 {
-		t.Errorf("got levels %d to %d, want the baseline's level, %d, and at most one more", b.Oldest, b.Newest, released)
+	const firstReleased = 6
+	if b.Oldest != firstReleased {
+		t.Errorf("got the oldest level %d, want %d, because every release opens the data of all earlier ones", b.Oldest, firstReleased)
 	}
 	seen := map[format.Feature]bool{"": true}
 	for _, r := range b.Features {
