@@ -1,0 +1,6 @@
+package ledger
+
+import "github.com/waybill-mq/waybill/internal/wire/format"
+
+// Require returns UNSUPPORTED if the mesh's format level does not allow f yet.
+func (l *Ledger) Require(f format.Feature) error { return l.gate.Require(f) }
