@@ -32,7 +32,7 @@
 // A [Topic] sends each payload to all of its subscribers, and a [Function] replies to direct calls. Other applications
 // use both, so their names have no prefix, and their values differ from the arguments below. A value can have any type, and
 // is not stored in [App.Blobs]. The receiver decodes it with encoding/json, which ignores unknown fields. If that or
-// [Validator] fails, the message is dead-lettered, or the call returns INVALID_ARGS.
+// [Validator] fails, or a required field is missing, the message is dead-lettered, or the call returns INVALID_ARGS.
 //
 // # Values
 //
@@ -51,14 +51,17 @@
 // A worker hands a message back for another version, without consuming an attempt (see [client.Incompatible]), if it has:
 //
 //   - an unknown field at any depth; names are case-sensitive
+//   - no value for a required field, at any depth
 //   - a value of another type, or null for anything but a pointer or interface
 //   - a number or array that its field cannot hold exactly
 //
 // A payload that is not a JSON object is dead-lettered immediately. A handle ignores the unknown fields of a result.
 //
-// A missing field has its zero value. To require it, implement [Validator]. Tag a new field with omitzero, so that the
-// previous version can still handle the messages that do not use it. In a partial update, tag each optional field
-// with omitzero too, because a nil pointer is otherwise sent as null.
+// A field of any argument or result is required, unless it is a pointer or is tagged omitzero or omitempty. Such an optional
+// field is zero if it is missing. A type with its own marshaling methods decides which of its fields are required.
+//
+// Tag a new field with omitzero, so that both versions can handle the messages that do not use it. In a partial update,
+// tag each pointer with omitzero too, because a nil pointer is otherwise sent as null.
 //
 // # Tests
 //

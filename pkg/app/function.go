@@ -3,8 +3,8 @@ package app
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 
+	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -43,7 +43,7 @@ func (f *Function[A, R]) Call(ctx context.Context, input A) (output R, _ error) 
 	if data, err = c.Call(ctx, t.app.name, t.name, data); err != nil || len(data) == 0 {
 		return output, err
 	}
-	if err := json.Unmarshal(data, &output); err != nil {
+	if output, err = exactjson.UnmarshalStandard[R](data); err != nil {
 		return output, protocol.Errorf(protocol.CodeFunctionFailed, "%v ran, but its output cannot be decoded: %v", t, err)
 	}
 	return output, nil

@@ -3,7 +3,6 @@ package app
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"reflect"
 
@@ -19,7 +18,7 @@ const (
 	kindListener = "listener"
 )
 
-// Validator is implemented by arguments that have required fields or other rules. If Validate fails, the sender returns
+// Validator is implemented by arguments whose values must follow further rules. If Validate fails, the sender returns
 // INVALID_ARGS, and a worker hands the message back. The queue's status shows the error, so it should name the field but
 // not its value.
 type Validator interface {
@@ -100,8 +99,8 @@ func encodeShared[T any](a *App, subject string, value T) ([]byte, error) {
 
 // decodeShared decodes the payload of a topic or the input of a function. It ignores unknown fields, because the sender
 // may be another application. Its error dead-letters a message, and reaches a caller as INVALID_ARGS.
-func decodeShared[T any](t *target, data []byte) (value T, _ error) {
-	err := json.Unmarshal(data, &value)
+func decodeShared[T any](t *target, data []byte) (T, error) {
+	value, err := exactjson.UnmarshalStandard[T](data)
 	if err == nil {
 		err = validate(&value)
 	}

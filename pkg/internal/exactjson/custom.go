@@ -59,6 +59,7 @@ func (d decoder) decodeCustom(data []byte, v reflect.Value, depth int) error {
 	switch pointer.(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:
 	default:
+		d.allowsMissing = true // the type's marshaler, not its tags, decides which fields are sent
 		return d.decodeKind(data, v, depth)
 	}
 	if json.Unmarshal(data, pointer) != nil {

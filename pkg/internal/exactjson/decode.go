@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 )
 
 // decoder holds the settings of one conversion from JSON.
 type decoder struct {
 	ignoresUnknown bool // a member without a field is not an error
+	allowsMissing  bool // a required field without a member is not an error
 }
 
 // decode stores valid JSON in v, which must be settable and zero.
@@ -74,8 +76,10 @@ func (d decoder) decodeStruct(data []byte, v reflect.Value, depth int) error {
 	if err != nil {
 		return err
 	}
-	return eachMember(data, func(name string, value []byte) error {
+	seen := make([]*field, 0, 16)
+	err = eachMember(data, func(name string, value []byte) error {
 		f := findField(fields, name)
+		seen = append(seen, f)
 		switch {
 		case f == nil && d.ignoresUnknown:
 			return nil
@@ -91,6 +95,15 @@ func (d decoder) decodeStruct(data []byte, v reflect.Value, depth int) error {
 			return d.decode(value, v.FieldByIndex(f.index), depth+1)
 		}
 	})
+	if err != nil || d.allowsMissing {
+		return err
+	}
+	for i := range fields {
+		if f := &fields[i]; f.isRequired && !slices.Contains(seen, f) {
+			return inField(f.name, errMissing)
+		}
+	}
+	return nil
 }
 
 // decodeUnquoted decodes the JSON that was inside a string.

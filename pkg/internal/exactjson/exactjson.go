@@ -45,7 +45,8 @@ func MarshalAny(value any) ([]byte, error) {
 	return encode(nil, addressable(reflect.ValueOf(value)), 0)
 }
 
-// Unmarshal returns the value in data, unless T cannot hold all of it. A missing field has its zero value, and a time is
+// Unmarshal returns the value in data, unless T cannot hold all of it or a required field is missing. A field is required
+// unless it is a pointer, is tagged omitempty or omitzero, or is part of a type with its own marshaling methods. A time is
 // truncated to nanoseconds.
 func Unmarshal[T any](data []byte) (T, error) { return unmarshal[T](decoder{}, data) }
 

@@ -186,7 +186,6 @@ func TestMarshal_UsesSharedForms(t *testing.T) {
 		{receive[int](`2.0`), `2`},
 		{receive[string](`"\ud83d\ude00\ufffd\\ud800"`), "\"😀\ufffd\\\\ud800\""},
 		{receive[defaulted](`{}`), `{"copies":1}`},
-		{receive[box[int]](`{}`), `{"v":0}`},
 	} {
 		if c.got != c.want {
 			t.Errorf("got %s, want %s", c.got, c.want)

@@ -15,6 +15,8 @@ type field struct {
 	index    []int
 	isHidden bool // unexported, or tagged "-"
 
+	isRequired bool // not hidden, not a pointer, and tagged neither omitempty nor omitzero
+
 	omitsEmpty, omitsZero, isQuoted bool // the tag's options
 }
 
@@ -44,6 +46,7 @@ func appendFields(fields []field, t reflect.Type, parent []int) (_ []field, err 
 			omitsZero:  slices.Contains(options, "omitzero"),
 			isQuoted:   slices.Contains(options, "string") && isScalar(declared.Type),
 		}
+		f.isRequired = !f.omitsEmpty && !f.omitsZero && declared.Type.Kind() != reflect.Pointer
 		switch isInline := declared.Anonymous && name == ""; {
 		case isInline && declared.Type.Kind() == reflect.Struct:
 			if fields, err = appendFields(fields, declared.Type, f.index); err != nil {

@@ -182,6 +182,27 @@ func TestApp_HandsBackArgumentsOfAnotherVersion(t *testing.T) {
 	wantResult(t, handle, "de on attempt 1")
 }
 
+func TestApp_HandsBackMissingArgument(t *testing.T) {
+	t.Parallel()
+	type retained struct {
+		ID       int `json:"id"`
+		KeepDays int `json:"keep_days"`
+	}
+	mesh, ctx := startMesh(t), testContext(t)
+	v1, v2 := newApp(t, mesh), newApp(t, mesh)
+	log := recordLog(v2)
+	prune := app.NewResultJob[order, string](v1, "prune", keepResults)
+	prune.Work(func(ctx context.Context, _ order) (string, error) {
+		return fmt.Sprint("v1 on attempt ", app.Delivery(ctx).Attempt), nil
+	})
+	app.NewResultJob[retained, string](v2, "prune", keepResults).Work(func(context.Context, retained) (string, error) { return "v2", nil })
+	handle := must(prune.Enqueue(ctx, order{ID: 1}))
+	mesh.Serve(v2)
+	wantText(t, log.await(t, "handing it back"), "keep_days: the field is missing")
+	mesh.Serve(v1)
+	wantResult(t, handle, "v1 on attempt 1")
+}
+
 type requiredOrder order
 
 func (o requiredOrder) Validate() error {
@@ -200,7 +221,8 @@ func TestApp_SeparatesMalformedFromIncompatible(t *testing.T) {
 	c := mesh.Connect()
 	want := map[string][]string{
 		`{"id"`: {"rejected", "malformed"}, `[1]`: {"rejected", "malformed"},
-		``: {"incompatible", "id is required"}, `null`: {"incompatible", "id is required"}, `{"id":"1"}`: {"incompatible", "id: got a string"},
+		``: {"incompatible", "id: the field is missing"}, `null`: {"incompatible", "id: the field is missing"},
+		`{"id":0}`: {"incompatible", "id is required"}, `{"id":"1"}`: {"incompatible", "id: got a string"},
 	}
 	payloads := map[string]string{}
 	for payload := range want {
