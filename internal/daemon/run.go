@@ -7,13 +7,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/telemetry"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
+	"github.com/waybill-mq/waybill/pkg/x/stopsignal"
 )
 
 // Service is the lifecycle interface that every service implements.
@@ -33,13 +32,12 @@ type stopAnnouncer interface {
 const commitTimeout = 10 * time.Second
 
 // Run runs a service until SIGINT or SIGTERM, or until the service stops by itself. It returns the
-// exit code: 0 after a clean shutdown, or 1 after writing the error to stderr. A second signal
-// terminates the program immediately. If f.Check is set, Run only checks the readiness of a running
-// instance.
+// exit code: 0 after a clean shutdown, or 1 after writing the error to stderr. A later SIGINT
+// terminates the program immediately (see package stopsignal). If f.Check is set, Run only checks the
+// readiness of a running instance.
 func Run(service, version string, f *Flags, stderr io.Writer, construct func(*slog.Logger) (Service, error)) (code int) {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := stopsignal.NotifyContext(context.Background(), stopsignal.Exit)
 	defer stop()
-	context.AfterFunc(ctx, stop) // restore the default handling for a second signal
 	err := f.expandName()
 	if err == nil && f.Check {
 		err = checkReady(ctx, service, f)

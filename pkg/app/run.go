@@ -5,16 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/signal"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
+	"github.com/waybill-mq/waybill/pkg/x/stopsignal"
 )
 
 // RunOption configures App.Run.
@@ -78,7 +76,8 @@ type worker struct {
 // Run declares the application's queues and serves its handlers, until ctx is done or the process receives SIGINT or
 // SIGTERM. It then drains: running handlers can finish until the DrainTimeout, and are canceled after it. The message of a
 // handler that fails meanwhile is requeued without consuming an attempt, because the signal may have killed its
-// subprocess. A second signal ends the process.
+// subprocess. A further SIGTERM is ignored, because launchers forward their own copy. A SIGINT ends the process with the
+// exit code 130 if it arrives at least a second after the first signal.
 //
 // Run returns nil after a complete drain, and TIMEOUT if a handler has ignored its cancellation. It fails immediately if
 // a declaration is invalid, a Setup fails or the mesh cannot be reached. Once ready, it outlasts outages, but returns
@@ -96,10 +95,9 @@ func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 	defer a.catalog.release()
 	a.throttledLog.Store(logthrottle.New(a.logger()))
 	if !w.ignoresSignals {
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+		var stop func()
+		ctx, stop = stopsignal.NotifyContext(ctx, stopsignal.Exit)
 		defer stop()
-		context.AfterFunc(ctx, stop) // restores the default effect of a second signal
 	}
 	if w.healthAddress != "" {
 		stop, err := w.health.listen(ctx, w.healthAddress, a.logger())

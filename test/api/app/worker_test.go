@@ -204,7 +204,7 @@ func TestRun_RequeuesHandlerWhoseSubprocessGotTheSignal(t *testing.T) {
 		select {
 		case signaled <- struct{}{}:
 			time.AfterFunc(20*time.Millisecond, func() { must(os.FindProcess(os.Getpid())).Signal(syscall.SIGTERM) })
-		default: // a second signal would end the process
+		default: // a second signal could arrive after Run has returned
 		}
 		return 0, err
 	})

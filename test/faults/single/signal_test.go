@@ -6,11 +6,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/waybill-mq/waybill/pkg/x/stopsignal"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// On a second signal, `waybill work` exits without waiting for its handlers.
+// On a second SIGINT, `waybill work` exits without waiting for its handlers.
 func TestWorkCommand_SecondSignalRequeuesAndDeregisters(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
@@ -21,6 +23,9 @@ func TestWorkCommand_SecondSignalRequeuesAndDeregisters(t *testing.T) {
 	tree.awaitStart(t)
 	p.Interrupt()
 	harness.Await(t, "the worker to start draining", func() bool { return strings.Contains(m.Run("worker", "subscriptions").Stdout, "draining") })
+	windowEnd := time.Now().Add(stopsignal.RepeatWindow)
+	harness.Await(t, "the time for forwarded signals to pass", func() bool { return time.Now().After(windowEnd) })
+	p.Terminate() // has no effect, or the exit code would be that of SIGTERM
 	p.Interrupt()
 	if code := p.Exit(harness.Timeout); code != 128+int(syscall.SIGINT) {
 		t.Errorf("unexpected exit code %d:\n%s", code, p.Output())

@@ -229,7 +229,7 @@ func serve(a *app, m *up.Mesh) error {
 	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())
 	select {
 	case <-a.ctx.Done():
-		a.hintf("shutting down; send a second signal to exit immediately")
+		a.hintf(shutdownHint)
 		return nil
 	case <-m.Failed():
 		return m.Err()

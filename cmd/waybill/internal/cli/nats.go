@@ -57,7 +57,7 @@ func (c *natsCmd) Run(a *app) error {
 		return errors.Join(err, stopNATS(s))
 	}
 	s.SetStopping()
-	a.hintf("shutting down; send a second signal to exit immediately")
+	a.hintf(shutdownHint)
 	mesh.Sleep(context.WithoutCancel(a.ctx), o.ShutdownDelay)
 	return stopNATS(s)
 }

@@ -55,7 +55,7 @@ func (c *upCmd) Run(a *app) error {
 	}
 	select {
 	case <-a.ctx.Done():
-		a.hintf("shutting down; send a second signal to exit immediately")
+		a.hintf(shutdownHint)
 	case <-m.Failed():
 		a.hintf("%v", m.Err())
 	}
