@@ -141,6 +141,7 @@ func (c *Client) open(ctx context.Context, address string, o *options) (err erro
 		}
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
 	}
+	c.awaitAccountLimits(ctx)
 	c.clustered = c.nc.ConnectedClusterName() != ""
 	c.secured = c.user != protocol.LocalUser || natsauth.Required(c.nc)
 	c.online.open()
@@ -152,6 +153,14 @@ func (c *Client) open(ctx context.Context, address string, o *options) (err erro
 		c.nc.Close()
 	}
 	return err
+}
+
+// awaitAccountLimits makes a round trip, because NATS announces the max_payload of the account only after the login, and
+// drops a connection that exceeds it.
+func (c *Client) awaitAccountLimits(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	_ = c.nc.FlushWithContext(ctx) // the disconnect handler or the next request reports a failure
 }
 
 // monitorLogin stops the client for good if its credentials are revoked or expire.
@@ -215,6 +224,7 @@ func (c *Client) openPublishers() []*Publisher {
 
 func (c *Client) onReconnect() {
 	c.login.reset()
+	c.awaitAccountLimits(c.lifetime)
 	c.online.open()
 	c.session.onReconnect()
 	c.log.Info("reconnected to the mesh", "server", redact.URL(c.nc.ConnectedUrl()))

@@ -56,8 +56,11 @@ func Probe(ctx context.Context, nc *nats.Conn) (*ServerInfo, error) {
 	if err := f.checkServer(nc); err != nil {
 		return f, err
 	}
-	err := f.checkJetStream(ctx, nc)
-	return f, err
+	if err := f.checkJetStream(ctx, nc); err != nil {
+		return f, err
+	}
+	f.MaxPayload = nc.MaxPayload() // that of the account is known only after a round trip
+	return f, f.checkServer(nc)
 }
 
 func (f *ServerInfo) checkServer(nc *nats.Conn) error {

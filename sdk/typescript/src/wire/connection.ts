@@ -46,12 +46,12 @@ export class Connection {
   isClustered = false;
   /** Whether NATS authenticates clients, and may therefore deny subjects. */
   isSecured = false;
-  maxPayload = 0;
   reconnects = 0;
   /** Why the connection has ended for good. */
   endError: WaybillError | undefined;
 
   #nc: NatsConnection | undefined; // undefined while disconnected
+  #latest: NatsConnection | undefined; // kept while disconnected
   #address = "";
   readonly #routes = new Set<Route>();
   readonly #roundTrips = { started: 0, completed: 0 };
@@ -72,6 +72,11 @@ export class Connection {
 
   get isOnline(): boolean {
     return this.#nc?.isClosed() === false;
+  }
+
+  /** The size limit of a message, which NATS can change with any INFO. */
+  get maxPayload(): number {
+    return this.#latest?.info?.max_payload ?? 0;
   }
 
   get isIsolated(): boolean {
@@ -214,8 +219,8 @@ export class Connection {
   async #serve(nc: NatsConnection): Promise<string> {
     if (this.endError || nc.isClosed()) return nc.close().then(() => "closed during the login");
     this.#nc = nc;
+    this.#latest = nc;
     this.isClustered = Boolean(nc.info?.cluster);
-    this.maxPayload = nc.info?.max_payload ?? 0;
     this.#observeCluster(nc);
     this.lease.beginRenewal()(); // a new connection holds no old deliveries
     for (const route of this.#routes) this.#attach(route);

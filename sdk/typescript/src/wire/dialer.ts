@@ -1,7 +1,7 @@
 import { once } from "node:events";
 import { createConnection, isIP } from "node:net";
 import { connect, errors, type NatsConnection, type NodeConnectionOptions } from "@nats-io/transport-node";
-import { limitOf, within } from "./async.js";
+import { completes, limitOf, within } from "./async.js";
 import { type AuthOptions, hasExpiredJwt, keyFileUser, loginMethods, loginOptions, tlsOptions } from "./auth.js";
 import { errorText, invalidArgs, WaybillError } from "./errors.js";
 import { guardSubjects } from "./subject-guard.js";
@@ -78,6 +78,8 @@ export class Dialer {
       throw await this.#explain(address, options, error);
     }
     guardSubjects(nc);
+    // NATS announces the max_payload of the account only after the login, and drops a connection that exceeds it.
+    await completes(Promise.race([nc.flush(), nc.closed()]), loginTimeoutMs, signal);
     this.#requiresTls ||= nc.info?.tls_required ?? false;
     if (signal?.aborted) await nc.close();
     signal?.throwIfAborted();
