@@ -73,7 +73,7 @@ test("headers that NATS would alter or act on are rejected", () => {
 
 test("invalid connection settings are reported without secrets", async () => {
   assert.throws(() => authFromEnv({ NATS_NKEY: "a", NATS_CREDS: "b" }), { code: "INVALID_ARGS" });
-  assert.throws(() => authFromEnv({ NATS_TLS_FIRST: "yes" }), { code: "INVALID_ARGS" });
+  assert.throws(() => authFromEnv({ NATS_TLS_FIRST: "maybe" }), { code: "INVALID_ARGS" });
   await assert.rejects(connect("nats://127.0.0.1:1", { auth: { nkeyFile: "package.json" } }), { code: "INVALID_ARGS" });
   await assert.rejects(connect("http://ann:secret@127.0.0.1"), { code: "INVALID_ARGS", message: /^(?!.*secret)/ });
   await assert.rejects(connect("nats://ann:secret@127.0.0.1:1"), { code: "UNAVAILABLE", message: /^(?!.*secret)/ });

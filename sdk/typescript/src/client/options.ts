@@ -12,6 +12,7 @@ import {
   messageRules,
   type Payload,
 } from "../wire/message.js";
+import { choice, type Parser, parse, rate } from "../wire/text.js";
 import * as is from "../wire/validate.js";
 
 export interface AbortOptions {
@@ -121,7 +122,7 @@ export interface QueueOptions {
   /** Like `queueConcurrency`, for each message group. The default is no limit. */
   groupConcurrency?: number | undefined;
   /**
-   * The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
+   * The most deliveries, including retries, that start in any period across all workers, such as `10/s`. With
    * `100/1m,burst=20`, 20 of them can start at once. On a stage, and on a route in all executions, it limits all
    * executions together. The default is `none`.
    */
@@ -228,10 +229,24 @@ const maxConcurrency = 65_536;
 const abort: is.Rules<AbortOptions> = { signal: is.signal };
 const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
 const publish: is.Rules<PublishOptions> = { ...messageRules, ...request };
+/** The queue options that are text. Each parser returns the wire form. */
+const textOptions: Readonly<Record<string, Parser<string>>> = {
+  type: choice("concurrent", "fifo"),
+  onDeadLetter: choice("continue", "block", "divert"),
+  rateLimit: rate,
+  groupRateLimit: rate,
+  backoffType: choice("exponential", "linear", "fixed"),
+  backoffJitter: choice("none", "equal", "full"),
+};
+/** Returns the wire form of a queue option's value. It is also the rule of the textOptions. */
+const wireValue = (value: unknown, option: string) => {
+  const parser = textOptions[option];
+  return parser && value !== undefined ? parse(parser, value, option) : value;
+};
 const delivery = {
   timeoutMs: is.duration,
-  type: is.oneOf("concurrent", "fifo"),
-  onDeadLetter: is.oneOf("continue", "block", "divert"),
+  type: wireValue,
+  onDeadLetter: wireValue,
   maxPriority: is.integer(1, 255),
 };
 const queue: is.Rules<QueueOptions> = {
@@ -242,16 +257,16 @@ const queue: is.Rules<QueueOptions> = {
   onceField: is.text,
   queueConcurrency: is.integer(1, maxConcurrency),
   groupConcurrency: is.integer(1, maxConcurrency),
-  rateLimit: is.rateLimit,
-  groupRateLimit: is.rateLimit,
+  rateLimit: wireValue,
+  groupRateLimit: wireValue,
   backpressure: is.flag,
   maxFailed: is.integer(0, 2 ** 31 - 1),
   delayMs: is.integer(0, is.maxScheduleMs),
   maxRetries: is.integer(1, 1_000_000),
   backoffMs: is.duration,
-  backoffType: is.oneOf("exponential", "linear", "fixed"),
+  backoffType: wireValue,
   backoffMaxMs: is.duration,
-  backoffJitter: is.oneOf("none", "equal", "full"),
+  backoffJitter: wireValue,
   retentionMs: (value, option) => value === Infinity || is.integer(0, is.yearMs)(value, option),
   resultTtlMs: is.duration,
   resultMaxBytes: is.integer(1 << 20, 2 ** 50),
@@ -326,12 +341,12 @@ export function subscriptionSpec(o: ObserveOptions) {
 /** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
 export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []) {
   const impliesFifo = o.serial !== undefined || (o.groupField !== undefined && o.type === undefined);
-  if (impliesFifo && o.type === "concurrent")
+  if (impliesFifo && wireValue(o.type, "type") === "concurrent")
     throw invalidArgs("type is concurrent, but serial requests FIFO order: remove one of them");
   const fields: Record<string, unknown> = {};
   for (const name of queueOptionNames) {
     const field = name === "retentionMs" ? "retention" : name.replace(/[A-Z]/g, "_$&").toLowerCase();
-    fields[field] = o[name] ?? (reset.includes(name) ? null : undefined);
+    fields[field] = wireValue(o[name], name) ?? (reset.includes(name) ? null : undefined);
   }
   if (o.retentionMs !== undefined) fields.retention = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
   return { ...fields, type: impliesFifo ? "fifo" : (fields.type as string | undefined) };

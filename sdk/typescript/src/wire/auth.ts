@@ -1,6 +1,7 @@
 import { readFileSync } from "node:fs";
 import { credsAuthenticator, type NodeConnectionOptions, nkeyAuthenticator } from "@nats-io/transport-node";
 import { errorText, invalidArgs, quote } from "./errors.js";
+import { boolean, parse, variable } from "./text.js";
 import * as is from "./validate.js";
 
 /**
@@ -35,23 +36,19 @@ export interface AuthOptions {
  * Returns the options that the variables NATS_CREDS, NATS_NKEY, NATS_USER, NATS_PASSWORD_FILE, NATS_TOKEN_FILE,
  * NATS_CA, NATS_CERT, NATS_KEY and NATS_TLS_FIRST select. The `waybill` command reads the same variables.
  *
- * @throws INVALID_ARGS if the variables conflict or are incomplete.
+ * @throws INVALID_ARGS if the variables conflict, are incomplete or contain a control character.
  */
 export function authFromEnv(env: Readonly<Record<string, string | undefined>> = process.env): AuthOptions {
-  const tlsFirst = env.NATS_TLS_FIRST || "false";
-  if (!/^(1|t|true|0|f|false)$/i.test(tlsFirst)) {
-    throw invalidArgs(`invalid NATS_TLS_FIRST ${quote(tlsFirst)}: must be true or false`);
-  }
   const auth = {
-    credsFile: env.NATS_CREDS || undefined,
-    nkeyFile: env.NATS_NKEY || undefined,
-    user: env.NATS_USER || undefined,
-    passwordFile: env.NATS_PASSWORD_FILE || undefined,
-    tokenFile: env.NATS_TOKEN_FILE || undefined,
-    caFile: env.NATS_CA || undefined,
-    certFile: env.NATS_CERT || undefined,
-    keyFile: env.NATS_KEY || undefined,
-    tlsFirst: /^[1t]/i.test(tlsFirst),
+    credsFile: variable("NATS_CREDS", env),
+    nkeyFile: variable("NATS_NKEY", env),
+    user: variable("NATS_USER", env),
+    passwordFile: variable("NATS_PASSWORD_FILE", env),
+    tokenFile: variable("NATS_TOKEN_FILE", env),
+    caFile: variable("NATS_CA", env),
+    certFile: variable("NATS_CERT", env),
+    keyFile: variable("NATS_KEY", env),
+    tlsFirst: parse(boolean, env.NATS_TLS_FIRST || "false", "NATS_TLS_FIRST"),
   };
   checkAuth(auth);
   return auth;
@@ -85,7 +82,7 @@ export function loginMethods(auth: AuthOptions): string[] {
 
 /** Returns the Waybill user that the key file names, if any. */
 export function keyFileUser(auth: AuthOptions): string | undefined {
-  return /^# waybill-user:(.*)/.exec(read(auth, "nkeyFile"))?.[1]?.trim();
+  return /^\s*# waybill-user:(.*)/.exec(read(auth, "nkeyFile"))?.[1]?.trim();
 }
 
 /** Reports whether the JWT in the credentials file has expired. */
@@ -132,7 +129,7 @@ function readPem(auth: AuthOptions, option: FileOption): string {
   return contents;
 }
 
-/** Returns the contents of a file without the final line break, or "" if the option is not set. */
+/** Returns the text of a file without a byte-order mark and surrounding line breaks, or "" if the option is not set. */
 function read(auth: AuthOptions, option: FileOption): string {
   const path = auth[option];
   if (!path) return "";
@@ -143,5 +140,5 @@ function read(auth: AuthOptions, option: FileOption): string {
     throw invalidArgs(`failed to read the ${option}: ${errorText(cause)}`, { cause });
   }
   if (!contents.trim()) throw invalidArgs(`the ${option} ${quote(path)} is empty`);
-  return contents.replace(/[\r\n]+$/, "");
+  return contents.replace(/^\uFEFF?[\r\n]*|[\r\n]+$/g, "");
 }

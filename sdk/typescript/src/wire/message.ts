@@ -31,6 +31,8 @@ export class Destination {
   declare declaredQueue?: DeclaredQueue;
   /** @internal Set for a job or stage of an app. */
   declare pack?: (data: Uint8Array, role: Role) => Packed;
+  /** @internal Set for a job or stage of an app. It returns the input that the handler would receive. */
+  declare decode?: (data: Uint8Array) => unknown;
 
   /** @internal */
   constructor(name: string, path: string, functionId?: string) {
@@ -122,15 +124,20 @@ export function handleOf(to: Destination, messageId: string): string {
   return `${to.functionId ? `job${path.slice(path.indexOf(".", "job.".length))}` : path}.${messageId}`;
 }
 
+function scheduledDate(value: unknown, option: string): void {
+  is.date(value, option);
+  is.rule("a Date at most ten years ahead", (v) => Number(v) - Date.now() <= is.maxScheduleMs)(value, option);
+}
+
 export const messageRules: is.Rules<MessageOptions> = {
   headers: is.record,
   dedupId: is.text,
   uniqueKey: is.text,
   replace: is.flag,
   delayMs: is.rule("from 0 to ten years", (v) => typeof v === "number" && v >= 0 && v <= is.maxScheduleMs),
-  deliverAt: is.rule("a Date at most ten years ahead", (v) => v instanceof Date && +v - Date.now() <= is.maxScheduleMs),
+  deliverAt: (value, option) => (value instanceof Date && +value <= 0) || scheduledDate(value, option),
   ttlMs: is.rule("above 0 and at most ten years", (v) => typeof v === "number" && v > 0 && v <= is.maxScheduleMs),
-  expiresAt: is.rule("a valid Date", (v) => v instanceof Date && !Number.isNaN(+v)),
+  expiresAt: is.date,
   group: is.text,
   priority: is.integer(0, 255),
   jobReceipt: is.text,

@@ -62,16 +62,8 @@ export const signalName = rule(
   (v) => typeof v === "string" && /^[!-~]{1,128}$/.test(v),
 );
 export const handler = rule("a function", (v) => typeof v === "function");
-
-export const rateLimit = rule(
-  "COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and a period from 1s to 24h in whole s, m or h, " +
-    'and optionally a burst from 2 to half the count, as in 1000/24h,burst=30; or "none"',
-  (v) => {
-    const parts = typeof v === "string" ? /^([1-9]\d*)\/([1-9]\d*)([smh])(?:,burst=([1-9]\d*))?$/.exec(v) : null;
-    if (!parts) return v === "none";
-    const longest = parts[3] === "s" ? 86_400 : parts[3] === "m" ? 1440 : 24;
-    const [count, burst] = [Number(parts[1]), Number(parts[4])];
-    const isBurstValid = parts[4] === undefined || (burst >= 2 && burst <= count / 2);
-    return count <= 1_000_000 && Number(parts[2]) <= longest && isBurstValid;
-  },
+// Unix seconds or a duration make a Date before 1973, at which a message would be delivered or discarded at once.
+export const date = rule(
+  "a Date after 1973; the Date constructor takes Unix milliseconds, not seconds or a duration",
+  (v) => v instanceof Date && +v >= 1e11,
 );
