@@ -13,19 +13,20 @@ import type { App } from "./application/app.js";
 import type { Link } from "./client/client.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./wire/errors.js";
 import { logLine } from "./wire/logger.js";
+import { duration, type Parser, parse, integer as parseInteger, size } from "./wire/text.js";
 import * as is from "./wire/validate.js";
 import { loadApp } from "./worker/load.js";
 import { LocalExecutor } from "./worker/local-executor.js";
 import { type Handlers, handlersOf } from "./worker/placement.js";
 import { ProcessPool } from "./worker/pool.js";
-import { SubprocessExits } from "./worker/shutdown.js";
+import { exitWhenIdle, onStopSignals, SubprocessExits } from "./worker/shutdown.js";
 import { exportSpans } from "./worker/telemetry.js";
 import { startWatchdog } from "./worker/watchdog.js";
 
 const usage = `Usage: waybill-worker [flags] MODULE
 
 Run the jobs and stages of the app that MODULE exports, as app or as its default. SIGINT or SIGTERM starts a graceful
-shutdown, and a second signal aborts the running handlers.
+shutdown. A SIGINT at least a second later aborts the running handlers.
 
   --concurrency N           Run at most N handlers at once. Default: one per CPU, or 10 with --in-process.
   --in-process              Run handlers on the event loop of this process. They must not block, and cannot be killed.
@@ -36,9 +37,15 @@ shutdown, and a second signal aborts the running handlers.
   --drain-timeout SECONDS   Wait this long for handlers at shutdown. Default 25.
   --only NAME,...           Run only these jobs and stages.
   --health HOST:PORT        Serve /healthz and /readyz; port 0 picks a free port.
+
+SECONDS and MIB can also have a unit, as in 1m30s and 2GiB.
 `;
 
 type Flags = NonNullable<ReturnType<typeof parseFlags>>;
+
+function withDefaultUnit(parser: Parser<number>, unit: string): Parser<number> {
+  return (text) => parser(/^\+?[\d,_.]+$/.test(text) ? text + unit : text);
+}
 
 /** Returns the flags, or undefined for --help. */
 function parseFlags() {
@@ -60,31 +67,36 @@ function parseFlags() {
   if (isInProcess && (values["kill-after"] ?? values["max-runs"] ?? values["max-memory"]) !== undefined) {
     throw invalidArgs("--kill-after, --max-runs and --max-memory need handler processes: omit --in-process");
   }
-  const integer = (flag: "concurrency" | "max-memory" | "max-runs", max: number) => {
+  const integer = (flag: "concurrency" | "max-runs", max: number) => {
     const value = values[flag];
     if (value === undefined) return undefined;
-    is.integer(1, max)(/^\d+$/.test(value) ? Number(value) : value, `--${flag}`);
-    return Number(value);
+    const number = parse(parseInteger, value, `--${flag}`);
+    is.integer(1, max)(number, `--${flag}`);
+    return number;
   };
   const milliseconds = (flag: "kill-after" | "drain-timeout", maxSeconds: number) => {
     const value = values[flag];
     if (value === undefined) return undefined;
-    if (/^\d+(\.\d+)?$/.test(value) && Number(value) <= maxSeconds) return Math.round(1000 * Number(value));
+    const ms = Math.round(parse(withDefaultUnit(duration, "s"), value, `--${flag}`));
+    if (ms <= 1000 * maxSeconds) return ms;
     throw invalidArgs(`invalid --${flag} ${quote(value)}: use seconds from 0 to ${maxSeconds}`);
   };
+  const memory = values["max-memory"];
+  const maxMemory = memory === undefined ? undefined : parse(withDefaultUnit(size, "MiB"), memory, "--max-memory");
+  if (maxMemory !== undefined && maxMemory < 2 ** 20)
+    throw invalidArgs(`invalid --max-memory ${quote(memory)}: use at least 1MiB`);
   const address = /^\[?(.*?)\]?:(\d{1,5})$/.exec(health ?? "");
   if (health !== undefined && !address) throw invalidArgs(`invalid --health ${quote(health)}: use HOST:PORT or :PORT`);
-  const maxMemoryMiB = integer("max-memory", 1 << 30);
   return {
     isInProcess,
     drainTimeoutMs: milliseconds("drain-timeout", Math.floor(is.maxTimerMs / 1000)),
-    only: values.only?.flatMap((list) => list.split(",")),
+    only: values.only?.flatMap((list) => list.split(",").map((name) => name.trim())),
     health: address && { host: address[1] || undefined, port: Number(address[2]) },
     pool: {
       path: resolve(module),
       concurrency: integer("concurrency", isInProcess ? 65_536 : 1024) ?? (isInProcess ? 10 : availableParallelism()),
       killAfterMs: milliseconds("kill-after", 4) ?? 2000, // a client waits 5 s for an aborted handler
-      maxMemory: maxMemoryMiB && maxMemoryMiB * 2 ** 20,
+      maxMemory,
       maxRuns: integer("max-runs", 2 ** 31),
     },
   };
@@ -98,7 +110,7 @@ async function serveHealth(address: NonNullable<Flags["health"]>, faultOf: (read
     const fault = faultOf(path === "/readyz");
     response.writeHead(fault ? 503 : 200, { "Content-Type": "text/plain" }).end(`${fault || "ok"}\n`);
   });
-  await once(server.listen(address), "listening");
+  await once(server.listen(address).unref(), "listening");
   console.error(`waybill-worker: serving health checks on port ${(server.address() as AddressInfo).port}`);
 }
 
@@ -123,9 +135,10 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
   };
   if (health) await serveHealth(health, faultOf);
   const app = await loadApp(options.path);
-  for (const signal of ["SIGINT", "SIGTERM"]) {
-    process.on(signal, () => (stopping.signal.aborted ? aborting : stopping).abort());
-  }
+  onStopSignals(
+    () => stopping.abort(),
+    () => aborting.abort(),
+  );
   const handlers = handlersOf(app, only);
   if (!isInProcess) {
     const owner = { log: app.log, exportSpan: exportSpans(app, options.path) };
@@ -145,7 +158,7 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
       if (failure) throw failure;
     } finally {
       stopping.abort();
-      console.error("waybill-worker: shutting down; send a second signal to abort the running handlers");
+      console.error("waybill-worker: shutting down; press Ctrl-C to abort the running handlers");
       await client.close({ signal: aborting.signal });
     }
   } catch (error) {
@@ -165,6 +178,5 @@ try {
   console.error("waybill-worker:", error instanceof WaybillError || !flags ? errorText(error) : error);
   process.exitCode = flags ? 1 : 2;
 }
-// The app may hold connections and timers of its own.
 await Promise.all([process.stdout, process.stderr].map((stream) => new Promise((done) => stream.write("", done))));
-process.exit();
+exitWhenIdle();

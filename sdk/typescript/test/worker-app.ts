@@ -1,7 +1,7 @@
 // The app of worker.mesh.ts.
 
 import { spawn } from "node:child_process";
-import { existsSync, writeSync } from "node:fs";
+import { createWriteStream, existsSync, writeSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
@@ -13,6 +13,9 @@ export const app = createApp("test");
 
 const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 const leaked: Buffer[] = [];
+const report = process.env.REPORT ? createWriteStream(process.env.REPORT, { flags: "a" }) : undefined;
+report?.cork();
+process.once("beforeExit", () => report?.end());
 const options = { resultTtlMs: 600_000, maxRetries: 1 };
 
 // A replacement process takes longer to start than the job `hasty` may run.
@@ -30,6 +33,7 @@ export const act = app.job("act", { schema, ...options }, async ({ action, ms },
   if (action === "die") process.kill(process.pid, "SIGKILL");
   if (action === "stick") block(600_000);
   if (action === "exit") process.exit(0);
+  if (action === "report") report?.write("line\n".repeat(5));
   if (action === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
   if (action === "float") void Promise.reject(new Error("floating"));
   if (action === "leave") process.once("message", () => void setTimeout(50).then(leftover));

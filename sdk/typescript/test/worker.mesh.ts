@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { rmSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
@@ -178,7 +178,7 @@ test("a crash, a leak or a stray error replaces only the process, and fails only
   await worker.printed(/uncaught exception outside a handler.*left over/);
 });
 
-test("a shutdown waits for handlers, and a second signal requeues them without an attempt", async (t) => {
+test("a shutdown waits for handlers, and a later SIGINT requeues them without an attempt", async (t) => {
   const worker = await (await setUp(t))("--concurrency 3 --health 127.0.0.1:0");
   const enqueue = (action: string, ms: number) => act.enqueue({ action, ms });
   const aborted = [await enqueue("long", 600_000), await enqueue("block", 600_000)];
@@ -188,13 +188,29 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
   await worker.printed(/shutting down/);
   assert.deepEqual([await worker.check("/healthz"), await worker.check("/readyz")], [200, 503]);
   await short.result();
-  worker.signal("SIGINT");
+  const interrupts = setInterval(() => worker.signal("SIGINT"), 200); // those of the first second have no effect
+  await worker.exited.finally(() => clearInterval(interrupts));
   assert.deepEqual(await worker.exited, [0, null], worker.output());
   for (const handle of aborted) {
     const { state, attempt } = await handle.status();
     assert.deepEqual({ state, attempt }, { state: "ready", attempt: 1 });
   }
 });
+
+for (const flags of ["--concurrency 1 --max-memory 2GiB", "--in-process --drain-timeout 1m30s"]) {
+  test(`a repeated SIGTERM lets the job finish and its file be written with ${flags}`, async (t) => {
+    const path = temporaryPath(t);
+    const worker = await (await setUp(t))(flags, { REPORT: path });
+    const handle = await act.enqueue({ action: "report", ms: 1000 });
+    await worker.printed(/started report/);
+    worker.signal("SIGTERM");
+    await worker.printed(/shutting down/);
+    worker.signal("SIGTERM");
+    assert.deepEqual(await worker.exited, [0, null], worker.output());
+    assert.equal((await handle.status()).state, "succeeded");
+    assert.equal(readFileSync(path, "utf8"), "line\n".repeat(5));
+  });
+}
 
 test("invalid flags and modules are refused", () => {
   for (const [args, code, message] of [

@@ -12,7 +12,7 @@ import { Leftovers } from "./leftovers.js";
 import { loadApp } from "./load.js";
 import { runSetupHooks } from "./placement.js";
 import { currentRun, Runner } from "./runner.js";
-import { SubprocessExits } from "./shutdown.js";
+import { exitWhenIdle, SubprocessExits } from "./shutdown.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
 import { decodeTask } from "./task.js";
 import { forwardSpans, hasProvider } from "./telemetry.js";
@@ -26,10 +26,7 @@ let isExiting = false;
 
 // A terminal or a service manager signals all processes of the worker, but only the parent decides when a handler ends.
 process.on("SIGINT", () => {});
-process.on("SIGTERM", () => {
-  // The app's own listeners get a second, until the pool sends SIGKILL.
-  if (isExiting && process.listenerCount("SIGTERM") === 1) process.exit();
-});
+process.on("SIGTERM", () => isExiting && exitWhenIdle());
 process.on("disconnect", () => process.exit(1));
 process.on("exit", () => isExiting || killSubprocesses(process.pid, mark, false));
 

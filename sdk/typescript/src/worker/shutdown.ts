@@ -8,6 +8,32 @@ import { splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 
 const signalWaitMs = 500;
+const repeatWindowMs = 1000;
+const exitDelayMs = 800; // Tinypool kills a handler process one second after its SIGTERM
+
+/**
+ * Calls stop for the first SIGINT or SIGTERM, and abort for a SIGINT at least a second later. It ignores the others,
+ * because a launcher such as npm forwards its copy of a signal that a terminal or service manager has sent to both.
+ */
+export function onStopSignals(stop: () => void, abort: () => void): void {
+  let firstAt: number | undefined;
+  for (const signal of ["SIGINT", "SIGTERM"]) {
+    process.on(signal, () => {
+      if (firstAt === undefined) stop();
+      firstAt ??= performance.now();
+      if (signal === "SIGINT" && performance.now() - firstAt >= repeatWindowMs) abort();
+    });
+  }
+}
+
+/**
+ * Lets the process end by itself, so that the app's streams write what they have buffered and its exit hooks run. It
+ * ends the process after a short delay if the app's connections or timers keep it alive.
+ */
+export function exitWhenIdle(): void {
+  process.channel?.unref();
+  setTimeout(() => process.exit(), exitDelayMs).unref();
+}
 
 /** Notices when subprocesses of this process exit, so that only the failures which follow wait for a signal. */
 export class SubprocessExits {
