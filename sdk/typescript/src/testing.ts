@@ -8,6 +8,14 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { App } from "./application/app.js";
 import type { Declaration } from "./application/declaration.js";
+import {
+  type Enqueued,
+  type Published,
+  Recording,
+  recordingScope,
+  type Signaled,
+  type Started,
+} from "./application/recording.js";
 import { Results } from "./application/results.js";
 import type { Host } from "./application/spec.js";
 import type { Client } from "./client/client.js";
@@ -18,9 +26,12 @@ import { encodeWith } from "./wire/codec.js";
 import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
 import { type FollowUp, FollowUps, type SignalWait } from "./wire/follow-ups.js";
 import type { MessageOptions } from "./wire/message.js";
+import { variable } from "./wire/text.js";
 import * as is from "./wire/validate.js";
 import { LocalExecutor } from "./worker/local-executor.js";
 import { handlersOf } from "./worker/placement.js";
+
+export type { Enqueued, Published, Signaled, Started };
 
 const startTimeoutMs = 60_000;
 
@@ -52,7 +63,7 @@ export interface TestMesh {
 export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
   const appRule = is.rule("the result of createApp()", (v) => v instanceof App);
   is.checkOptions("startMesh", options, { app: appRule, work: is.flag, program: is.text });
-  const { app, work = true, program = process.env.WAYBILL_PROGRAM || "waybill" } = options;
+  const { app, work = true, program = variable("WAYBILL_PROGRAM") ?? "waybill" } = options;
   if (app?.testUrl) throw new WaybillError("CONFLICT", "the app already uses a test mesh: stop that one first");
   const data = mkdtempSync(join(tmpdir(), "waybill-"));
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(NATS|WAYBILL)_/.test(name)));
@@ -155,14 +166,25 @@ export interface HandlerRun<R> {
   readonly result: R;
   /** The follow-ups in order. */
   readonly emitted: readonly Emitted[];
+  /** The messages for jobs and stages, from `enqueue` and from the client of `App.client`. */
+  readonly enqueued: readonly Enqueued[];
+  /** The runs of `start`. */
+  readonly started: readonly Started[];
+  readonly signals: readonly Signaled[];
+  /** The messages for topics, from the client of `App.client`. */
+  readonly published: readonly Published[];
   /** Every reported value, without throttling. */
   readonly progress: readonly unknown[];
 }
 
 /**
  * Runs a job or stage once without a mesh or blob store, with its codec, schema and middleware. It rejects with the
- * handler's error, or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a
- * mesh. A set-up hook runs once per process, as in a worker.
+ * handler's error, or with INVALID_ARGS for an invalid input or result. A set-up hook runs once per process, as in a
+ * worker.
+ *
+ * What the handler enqueues, starts, signals or publishes through any app is validated and recorded instead of being
+ * sent. Other requests, such as a handle's `result`, reject with UNSUPPORTED. `publishTx` and `startTx` use their
+ * transaction as usual.
  */
 export async function runHandler<I, R>(
   declaration: Declaration<I, R>,
@@ -200,11 +222,19 @@ export async function runHandler<I, R>(
   signal?.addEventListener("abort", cancel);
   try {
     const delivery = new ReceivedDelivery(origin, wire, abort, followUps, report);
-    await declaration.setUp();
+    const recording = new Recording();
     const invoke = () => handlerScope.run(scope, () => declaration.invoke(delivery, results));
-    const output = await (followUps ? followUps.run(invoke) : invoke());
+    const output = await recordingScope.run(recording, async () => {
+      await declaration.setUp();
+      return followUps ? followUps.run(invoke) : invoke();
+    });
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
-    return { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
+    const run = { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
+    // A test that compares the whole value need not list the kinds of calls that its handler does not make.
+    for (const [name, value] of Object.entries(recording)) {
+      Object.defineProperty(run, name, { value, enumerable: value.length > 0 });
+    }
+    return run as typeof run & Recording;
   } finally {
     scope.hasEnded = true;
     signal?.removeEventListener("abort", cancel);

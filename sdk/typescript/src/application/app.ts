@@ -10,6 +10,7 @@ import type { Settlement } from "../wire/frames.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
 import { checkName, queuePrefix } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
+import { variable } from "../wire/text.js";
 import { flushSpans, Tracing } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
 import { Blobs } from "./blobs.js";
@@ -30,6 +31,7 @@ import {
 } from "./declaration.js";
 import { ExactCodec } from "./exact-codec.js";
 import { JobQueue, type JobQueueOptions, JobQueues } from "./queues.js";
+import { recordingLink, recordingScope } from "./recording.js";
 import type { ResultsOf } from "./results.js";
 import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
@@ -313,12 +315,11 @@ export class App {
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */
   async open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
-    const { env } = process;
     await this.#host.blobs.load();
     const { url, blobs: _, ...options } = { ...this.#options, namespace: this.name, codec: jsonCodec, drainTimeoutMs };
     if (this.testUrl) return open(this.testUrl, { ...options, auth: {}, user: undefined }, executor);
-    const address = url ?? (env.WAYBILL_NATS || env.NATS_URL || "nats://127.0.0.1:4222");
-    const login = { auth: options.auth ?? authFromEnv(), user: options.user ?? (env.WAYBILL_USER || undefined) };
+    const address = url ?? variable("WAYBILL_NATS") ?? variable("NATS_URL") ?? "nats://127.0.0.1:4222";
+    const login = { auth: options.auth ?? authFromEnv(), user: options.user ?? variable("WAYBILL_USER") };
     return open(address, { ...options, ...login, signal }, executor);
   }
 
@@ -390,6 +391,7 @@ export class App {
   }
 
   #connect(): Promise<Link> {
+    if (recordingScope.getStore()) return Promise.resolve(recordingLink(this.name));
     if (this.#link) return this.#link;
     const link = this.open();
     this.#link = link;

@@ -20,5 +20,6 @@ export class BoundStage<R = unknown> {
 export function stageDestination(spec: Spec, execution: string): Destination {
   const to = queue(execution, spec.fullName);
   to.pack = (data, role) => packInput(spec, data, role);
+  to.decode = (data) => spec.input.decode(data);
   return to;
 }

@@ -315,6 +315,7 @@ export class Job<I, R> extends Declaration<I, R> {
     const to = job(declaredQueue.name, host.name, fullName);
     to.declaredQueue = declaredQueue;
     to.pack = (data, role) => packInput(this.spec, data, role);
+    to.decode = (data) => this.decode(data);
     return to;
   }
 }

@@ -9,6 +9,7 @@ import * as is from "../wire/validate.js";
 import { isReference, referenceField } from "./blobs.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { readResult } from "./payloads.js";
+import { recordingScope } from "./recording.js";
 import type { Host } from "./spec.js";
 import { checkJson, explain, ValueError, writeJson } from "./values.js";
 
@@ -133,6 +134,8 @@ export class Run<R = unknown> {
   async signal(name: string, value: unknown = true, options: RequestOptions = {}): Promise<ExecutionStatus> {
     is.checkOptions("signal", options, rules.request);
     const json = encodeSignal(name, value);
+    const recording = recordingScope.getStore();
+    if (recording) return recording.addSignal(this.id, name, structuredClone(value), options);
     return sendSignal(await this.#host.link(), this.id, name, json, options);
   }
 

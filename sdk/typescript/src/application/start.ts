@@ -12,6 +12,7 @@ import * as is from "../wire/validate.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
 import { type EndingOptions, endingOf, endingRules } from "./ending.js";
 import { packInput } from "./payloads.js";
+import { recordingScope } from "./recording.js";
 import { newRunId, type RerunOptions, Run, rerunRules } from "./run.js";
 import type { Host } from "./spec.js";
 
@@ -46,6 +47,12 @@ const startTxRules: is.Rules<StartTxOptions> = {
 export async function startRun<R>(host: Host, inputs: readonly BoundStage[], options: StartOptions): Promise<Run<R>> {
   is.checkOptions("start", options, { ...rerunRules, ...startTxRules });
   const { run, route, encode } = planStart<R>(host, inputs, options);
+  const recording = recordingScope.getStore();
+  if (recording) {
+    encode(); // validates the inputs
+    recording.addStart(run.id, inputs, options);
+    return run;
+  }
   const size = inputs.reduce((sum, { message }) => sum + message.data.length, 0);
   const { ctx, span } = host.tracing.startPublish(`${queuePrefix}${run.id}/${route}`, size);
   try {
