@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// probeTimeout is how long a starting node waits for a peer to identify itself.
+	// probeTimeout is how long a node waits for a peer to identify itself.
 	probeTimeout = 2 * time.Second
 	// maxProbeBytes limits what is read from a peer during a probe.
 	maxProbeBytes = 64 << 10
@@ -38,17 +38,17 @@ const (
 // this node's own listener, because Peers may include it. It also returns CONFLICT if a peer belongs
 // to another cluster; see routeGuard. Unreachable peers are ignored.
 func (c *Cluster) checkRunningPeers(ctx context.Context, id *identity) error {
-	names, isForeign := make([]string, len(c.Peers)), make([]bool, len(c.Peers))
+	peers := make([]probeResult, len(c.Peers))
 	var probes sync.WaitGroup
 	for i, peer := range c.Peers {
-		probes.Go(func() { names[i], isForeign[i] = c.probe(ctx, peer, id.StorageID) })
+		probes.Go(func() { peers[i] = c.probe(ctx, peer, "", id.StorageID) })
 	}
 	probes.Wait()
-	if i := slices.Index(isForeign, true); i >= 0 {
+	if i := slices.IndexFunc(peers, func(p probeResult) bool { return p.isForeign }); i >= 0 {
 		return protocol.Errorf(protocol.CodeConflict, "the node at %s belongs to another cluster than this node's data, and connecting them would delete the data of one: "+
 			"correct --peers, or join that cluster with a new --data directory", c.Peers[i])
 	}
-	if i := slices.Index(names, id.Name); i >= 0 {
+	if i := slices.IndexFunc(peers, func(p probeResult) bool { return p.name == id.Name }); i >= 0 {
 		return duplicateNameError(id.Name, "the node at "+c.Peers[i])
 	}
 	return nil
@@ -58,9 +58,16 @@ func duplicateNameError(name, holder string) error {
 	return protocol.Errorf(protocol.CodeConflict, "%s is already running with the name %s: give each node its own --name and data directory", holder, name)
 }
 
-// probe returns the name of the node at address, or "" if it does not respond in time. Unless
-// storageID is empty, it also reports whether that node refuses routes with this id.
-func (c *Cluster) probe(ctx context.Context, address, storageID string) (name string, isForeign bool) {
+// probeResult describes a running node. It is zero if the node did not respond in time.
+type probeResult struct {
+	name       string
+	hasReplied bool // the node has accepted or refused the storage id
+	isForeign  bool // the node has refused the storage id
+}
+
+// probe identifies the node at address. Unless storageID is empty, it also reports whether that node refuses routes with
+// this id. If serverID is not empty, the result is zero for any other NATS server.
+func (c *Cluster) probe(ctx context.Context, address, serverID, storageID string) probeResult {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	dial := new(net.Dialer).DialContext
@@ -69,22 +76,26 @@ func (c *Cluster) probe(ctx context.Context, address, storageID string) (name st
 	}
 	conn, err := dial(ctx, "tcp", address)
 	if err != nil {
-		return "", false
+		return probeResult{}
 	}
 	defer conn.Close() //nolint:errcheck // no data is pending
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
 	in := bufio.NewReader(io.LimitReader(conn, maxProbeBytes))
 	line, _ := in.ReadString('\n') // a partial line is invalid JSON
 	var info server.Info
-	if json.Unmarshal([]byte(strings.TrimPrefix(line, "INFO ")), &info) != nil {
-		return "", false
+	if json.Unmarshal([]byte(strings.TrimPrefix(line, "INFO ")), &info) != nil || serverID != "" && info.ID != serverID {
+		return probeResult{}
 	}
+	result := probeResult{name: info.Name}
 	if storageID == "" {
-		return info.Name, false
+		return result
 	}
 	_, _ = fmt.Fprintf(conn, "CONNECT {\"verbose\":false,\"user\":%q,\"cluster\":%q}\r\nPING\r\n", storageID, info.Cluster) // the read fails too
-	line, _ = in.ReadString('\n')
-	return info.Name, strings.Contains(line, "Authorization Violation")
+	for lines := bufio.NewScanner(in); !result.hasReplied && lines.Scan(); {
+		result.isForeign = strings.Contains(lines.Text(), "Authorization Violation")
+		result.hasReplied = result.isForeign || lines.Text() == "PONG"
+	}
+	return result
 }
 
 // checkQuorum returns UNAVAILABLE unless the cluster has a leader and this node has caught up with

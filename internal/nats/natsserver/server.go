@@ -208,7 +208,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		s.runUntilStop(ctx, s.compareAfterCrash)
 		s.runUntilStop(ctx, func(ctx context.Context) { s.readiness.monitor(ctx, ownReplicas{s}, o.Logger) })
 		// The services may create the mesh much later.
-		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, s.conn, s.dir, s.log.log) })
+		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, s.conn, s.dir) })
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -238,7 +238,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	s.files = filestore.New(o.StoreDir, o.SyncInterval)
 	s.log = newLogger(o.Logger, s.files.ObserveLog)
 	if id != nil {
-		s.guard, s.nodeTLS = newRouteGuard(id), o.Cluster.TLS
+		s.guard, s.nodeTLS = newRouteGuard(id, o.Cluster, o.Logger), o.Cluster.TLS
 		err = s.prepareNode(ctx, o, id)
 	} else if err = o.keepSecured(); err == nil {
 		err = s.openStore(ctx, o.AcceptLoss)
