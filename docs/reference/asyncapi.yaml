@@ -1210,6 +1210,7 @@ components:
         Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
         Waybill-Results: {type: string, description: "In the message of a join: the `join` of a ResultsRequest."}
         Waybill-Result-Count: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the number of results."}
+        Waybill-Results-Omitted: {type: string, const: "true", description: "In a final stage whose execution has not kept all results. It replaces Waybill-Results and Waybill-Result-Count."}
         Waybill-Skipped: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the skipped items at any depth; omitted if 0."}
         Waybill-Execution: {type: string, description: "The message's execution. Only for a subscription with `all_executions`."}
         traceparent: {type: string, description: "The W3C trace context. Its parent id is the mesh's delivery span, if the mesh recorded one."}

@@ -26,6 +26,9 @@ const (
 	HeaderResults     = "Waybill-Results"      // an opaque value for ResultsRequest.Join
 	HeaderResultCount = "Waybill-Result-Count" // the number of results
 	HeaderSkipped     = "Waybill-Skipped"      // the number of skipped items at any depth; absent for 0
+	// HeaderResultsOmitted is "true" for a final stage whose execution has not kept all results. It replaces HeaderResults
+	// and HeaderResultCount.
+	HeaderResultsOmitted = "Waybill-Results-Omitted"
 )
 
 // SubjectExecutionResults is followed by <execution id>, and any router serves it: ResultsRequest → ResultsPage. The

@@ -191,7 +191,7 @@ func environment(d *client.Delivery) []string {
 		"WAYBILL_MAX_RETRIES="+strconv.Itoa(d.MaxRetries),
 		"WAYBILL_GROUP="+d.Group,
 		"WAYBILL_GENERATION="+strconv.Itoa(d.Generation),
-		"WAYBILL_RESULT_COUNT="+strconv.Itoa(d.ResultCount()),
+		"WAYBILL_RESULT_COUNT="+resultCount(d),
 		"WAYBILL_SKIPPED="+strconv.Itoa(d.Skipped()),
 	)
 	for name, value := range headers {

@@ -174,6 +174,8 @@ func (t *Table) setHeaders(j *join, m *message.Message) {
 	if j.number != message.OutermostJoin || !t.Shard.OmitsResults(j.group.execution) {
 		headers[clientwire.HeaderResults] = []string{j.handle()}
 		headers[clientwire.HeaderResultCount] = []string{strconv.Itoa(j.resultCount)}
+	} else {
+		headers[clientwire.HeaderResultsOmitted] = []string{"true"}
 	}
 	if j.skipped > 0 {
 		headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(j.skipped, 10)}
