@@ -97,13 +97,8 @@ func keyOf(i driver.CopyID) copyKey {
 // dedupCache holds the results of recent publishes by deduplication ID or publish slot. A slot keeps only its latest
 // message, so a high publish rate evicts neither slots nor IDs.
 type dedupCache struct {
-	ids, slots expiringMap[dedupKey, *dedupEntry]
-}
-
-// dedupKey holds either a destination and a deduplication ID, or the name of a slot.
-type dedupKey struct {
-	queue, topic, id string
-	slot             [16]byte
+	ids   dedupIDs
+	slots expiringMap[[16]byte, *dedupEntry]
 }
 
 // dedupEntry holds the result of a deduplicated publish, and the duplicates waiting for that result.
@@ -126,12 +121,34 @@ type unconfirmedPublish struct {
 
 var errAbandoned = protocol.Errorf(protocol.CodeTimeout, "the message may or may not have been stored; its publish slot now holds a later message")
 
-// locate returns the map and the key of p's entry, and the entry's number.
-func (d *dedupCache) locate(p *broker.Publish) (in *expiringMap[dedupKey, *dedupEntry], key dedupKey, number uint64) {
+// get returns the entry of p's slot or ID, or nil, and the number that p's own entry has.
+func (d *dedupCache) get(p *broker.Publish) (e *dedupEntry, number uint64) {
 	if name, number := p.Slot.Slot(); p.Slot.IsSlot() {
-		return &d.slots, dedupKey{slot: name}, number
+		e, _ = d.slots.get(name)
+		return e, number
 	}
-	return &d.ids, dedupKey{queue: p.Queue, topic: p.Topic, id: p.Dedup}, 0
+	return d.ids.entries[idKey(p)], 0
+}
+
+// add records p as an original.
+func (d *dedupCache) add(p *broker.Publish) {
+	if name, number := p.Slot.Slot(); p.Slot.IsSlot() {
+		d.slots.put(name, &dedupEntry{number: number, at: time.Now()}, protocol.DedupWindow)
+	} else {
+		d.ids.put(idKey(p), &dedupEntry{at: time.Now()}, p.Message.Account())
+	}
+}
+
+// CheckRoom returns LIMIT_EXCEEDED if p has a new deduplication ID that cannot be remembered for the whole window.
+func (d *dedupCache) CheckRoom(p *broker.Publish) error {
+	d.ids.expire()
+	if p.Slot.IsSlot() || !p.IsDeduplicated() {
+		return nil
+	}
+	if err := d.ids.checkRoom(p.Message.Account()); err != nil && !d.IsDuplicate(p) {
+		return err
+	}
+	return nil
 }
 
 // find returns the entry of p or of the publish that p repeats, or nil.
@@ -139,8 +156,7 @@ func (d *dedupCache) find(p *broker.Publish) *dedupEntry {
 	if !p.IsDeduplicated() {
 		return nil
 	}
-	in, key, number := d.locate(p)
-	if first, known := in.get(key); known && first.number == number && !first.rejected {
+	if first, number := d.get(p); first != nil && first.number == number && !first.rejected {
 		return first
 	}
 	return nil
@@ -161,12 +177,11 @@ func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 	if !p.IsDeduplicated() {
 		return false
 	}
-	in, key, number := d.locate(p)
-	first, _ := in.get(key)
+	first, number := d.get(p)
 	tag := p.Tag
 	switch {
 	case !first.isRecent() || first.number < number || first.number == number && first.rejected:
-		in.put(key, &dedupEntry{number: number, at: time.Now()}, protocol.DedupWindow)
+		d.add(p)
 		if first != nil && len(first.waiters) > 0 {
 			shard.Post(func() { first.rejectWaiters(errAbandoned, shard) })
 		}

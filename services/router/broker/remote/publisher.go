@@ -58,6 +58,9 @@ func (s *publisher) Publish(p broker.Publish) error {
 	if p.Refusal != nil {
 		return s.dedups.Repeat(&p, s.shard)
 	}
+	if err := s.dedups.CheckRoom(&p); err != nil {
+		return err
+	}
 	x, err := s.prepare(p)
 	if err == nil && !s.dedups.IsDuplicate(&p) {
 		err = s.owner.pressure.admit(&x.out)
@@ -78,6 +81,9 @@ const (
 func (s *publisher) Check(p broker.Publish) (int, error) {
 	if p.Refusal != nil && !s.dedups.IsConfirmed(&p) {
 		return 0, p.Refusal
+	}
+	if err := s.dedups.CheckRoom(&p); err != nil {
+		return 0, err
 	}
 	if m := p.Message; s.topology.HasQueue(p.Queue) && len(m.Body) <= safeBodyBytes && int(m.Size())-len(m.Body) <= safeHeaderBytes {
 		return 0, s.checkConnection()

@@ -139,7 +139,7 @@ func TestPublish_SlotHoldsOnlyItsLatestMessage(t *testing.T) {
 
 func TestDedupCache_BusySlotEvictsNothing(t *testing.T) {
 	var cache dedupCache
-	earlier := []*broker.Publish{{Queue: "q", Dedup: "id"}, {Queue: "q", Slot: slotKey(0, 1)}}
+	earlier := []*broker.Publish{{Queue: "q", Dedup: "id", Message: new(message.Message)}, {Queue: "q", Slot: slotKey(0, 1)}}
 	for _, p := range earlier {
 		cache.Deduplicate(p, nil)
 	}

@@ -53,6 +53,9 @@ func (s *pubSubStore) Publish(p broker.Publish) error {
 	if s.conn.Backlog() > maxBacklog {
 		return errOverload
 	}
+	if err := s.dedups.CheckRoom(&p); err != nil {
+		return err
+	}
 	w := &driver.Outgoing{Kind: driver.KindPublish, Topic: p.Topic, Message: p.Message, Meta: &message.Meta{Attempt: 1, Spans: p.Spans}}
 	w.Done = func(err error) { s.post(func() { s.onPublishResult(&p, err) }) }
 	if err := s.conn.Encode(w); err != nil {
