@@ -38,6 +38,9 @@ func (sh *shard) track(e *broker.Entry) {
 
 // arriveNew is like arrive for an entry that a store has just reported. It may be a dead letter that has returned.
 func (sh *shard) arriveNew(q *queue.Queue, e *broker.Entry, a arrival) {
+	if a.origin == fromBroker && sh.controls.Canceler.IsCanceled(q.Name, e.ID) && sh.tracker.Discard(e) {
+		return
+	}
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.controls.Canceler.OnArrived(e.ID)
 	sh.track(e)

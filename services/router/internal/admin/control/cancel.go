@@ -288,10 +288,20 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 	history := shardhost.HistoryOf(&ledger.EntryHistory{
 		Ledger: c.Name, Message: stored.Message, Meta: stored.Meta, EndedAt: c.Clock.Wall, FinalState: ledger.Discarded, SettledBy: ledger.Worker{Name: actor},
 	})
-	key := historyKeyPrefix + stored.Message.ID.String() + "\n" + queueName
+	key := historyKey(queueName, stored.Message.ID)
 	if err := errors.Join(c.addHistoryKey(key), stores.PutJSON(c.Ledger, key, &history, nil)); err != nil {
 		c.Log.Error("failed to store the history of a cancelled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
 	}
+}
+
+func historyKey(queueName string, id protocol.MessageID) string {
+	return historyKeyPrefix + id.String() + "\n" + queueName
+}
+
+// IsCanceled reports whether a message that a remote broker delivers was canceled. The broker delivers it again if the
+// router failed between the commit of the cancellation and its acknowledgment to the broker.
+func (c *Canceler) IsCanceled(queueName string, id protocol.MessageID) bool {
+	return len(c.historyKeys) > 0 && c.Ledger.Metadata(historyKey(queueName, id)) != nil
 }
 
 // addHistoryKey makes key the newest one, and deletes the histories beyond maxHistories.
