@@ -103,6 +103,9 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 			log.Warn("the users file changes a user's role or restrictions, which has no effect without a new key and token", "user", p.entry.Name)
 		}
 	}
+	if err := s.checkAccounts(ctx, newNames(pending)...); err != nil {
+		return nil, err
+	}
 	for _, p := range pending {
 		if !p.isStored() {
 			change, err := s.storeSeeding(ctx, p, log)

@@ -184,6 +184,9 @@ func (s *Store) Add(ctx context.Context, q wire.UserAddRequest) (*wire.User, err
 	if _, _, err := s.read(ctx, q.Name); err == nil {
 		return nil, exists
 	}
+	if err := s.checkAccounts(ctx, q.Name); err != nil {
+		return nil, err
+	}
 	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
 		return nil, err
 	}
