@@ -31,7 +31,9 @@ export function onStopSignals(stop: () => void, abort: () => void): void {
  * ends the process after a short delay if the app's connections or timers keep it alive.
  */
 export function exitWhenIdle(): void {
-  process.channel?.unref();
+  process.channel?.unref?.(); // only Node.js is certain to have the method
+  // The rest of a normal exit removes the signal handlers, so a forwarded signal could still change the exit status.
+  process.once("exit", () => process.exit());
   setTimeout(() => process.exit(), exitDelayMs).unref();
 }
 
