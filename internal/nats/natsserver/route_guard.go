@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
@@ -27,6 +28,8 @@ const (
 	noStorage = "none"
 	// storageIDInterval is the time between a node's attempts to read the storage id.
 	storageIDInterval = 250 * time.Millisecond
+	// storageIDRecheck is the time between later reads, which notice that a lost mesh record was rebuilt with a new id.
+	storageIDRecheck = 30 * time.Second
 )
 
 // routeGuard refuses routes (connections between nodes) from the nodes of another cluster. NATS would
@@ -135,27 +138,24 @@ func callbackAddress(presented string, remote net.Addr) string {
 	return net.JoinHostPort(host, strconv.Itoa(port))
 }
 
-// learn waits until the cluster holds a mesh or ctx ends, and then stores the mesh's storage id in
-// the identity file in dir.
+// learn follows the storage id of the cluster's mesh until ctx ends, and stores it in the identity file in dir.
 func (g *routeGuard) learn(ctx context.Context, nc *nats.Conn, dir string) {
 	read := func() (*layout.Record, error) {
 		record, err := layout.Read(ctx, nc)
-		if err != nil {
-			g.isMeshless.Store(protocol.CodeOf(err) == protocol.CodeNotFound)
+		if err == nil {
+			g.current.Store(&record.StorageID)
 		}
+		g.isMeshless.Store(protocol.CodeOf(err) == protocol.CodeNotFound)
 		return record, err
 	}
-	record, err := backoff.Retry(ctx, read, backoff.WithBackOff(backoff.NewConstantBackOff(storageIDInterval)), backoff.WithMaxElapsedTime(0))
-	if err != nil {
-		return
-	}
-	id := g.initial
-	if id.StorageID == record.StorageID {
-		return
-	}
-	id.StorageID = record.StorageID
-	g.current.Store(&id.StorageID)
-	if err := id.write(dir); err != nil {
-		g.log.Warn("failed to record which cluster this node belongs to; the next start tries again", "error", err)
+	for id, isRunning := g.initial, true; isRunning; isRunning = mesh.Sleep(ctx, storageIDRecheck) {
+		record, err := backoff.Retry(ctx, read, backoff.WithBackOff(backoff.NewConstantBackOff(storageIDInterval)), backoff.WithMaxElapsedTime(0))
+		if err != nil || id.StorageID == record.StorageID {
+			continue
+		}
+		id.StorageID = record.StorageID
+		if err := id.write(dir); err != nil {
+			g.log.Warn("failed to record which cluster this node belongs to; the next start tries again", "error", err)
+		}
 	}
 }
