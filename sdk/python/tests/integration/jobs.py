@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import gzip
 import importlib
 import multiprocessing
 import os
@@ -20,6 +21,7 @@ app = waybill.App("jobs")
 once = {"result_ttl": 600, "max_retries": 1}
 hasty = app.queue("hasty", timeout=3, **once)
 leaked = []
+journals = []
 
 is_broken = Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists()
 fault = os.environ.get("FAULT")
@@ -125,3 +127,12 @@ def count(parts: waybill.Results[int]) -> int:
 @app.job(**once)
 def signal_own_thread() -> None:
     signal.raise_signal(signal.SIGTERM)
+
+
+@app.job(**once)
+def record(path: Path, line: str) -> None:
+    """Writes to two files that it never flushes."""
+    if not journals:
+        journals.extend([path.open("a"), gzip.open(path.with_suffix(".gz"), "at")])  # noqa: SIM115
+    for journal in journals:
+        journal.write(line + "\n")

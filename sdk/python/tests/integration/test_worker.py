@@ -1,5 +1,6 @@
 """The worker command."""
 
+import gzip
 import os
 import signal
 import socket
@@ -132,12 +133,32 @@ def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flag
     for pid in {first.pid, *pids}:  # as systemd does
         os.kill(pid, signal.SIGTERM)
     until(lambda: fetch(health + "/readyz") == (503, "shutting down\n"))
+    first.send_signal(signal.SIGTERM)  # as a launcher such as `uv run` does
     assert fetch(health + "/healthz")[0] == 200
     (tmp_path / "quick").touch()
     assert (quick.result(TIMEOUT), first.wait(TIMEOUT), any(map(is_running, pids))) == (1, 0, False)
     (tmp_path / "slow").touch()
     worker("jobs", "--concurrency=1")
     assert slow.result(TIMEOUT) == 1
+
+
+@pytest.mark.parametrize("flags", [(), ("--max-runs=2",), ("--in-process",)])
+def test_shutdown_keeps_what_handlers_have_buffered(worker, tmp_path, flags):
+    program, path = worker("jobs", "--concurrency=1", *flags), tmp_path / "journal"
+    for line in "abcde":
+        jobs.record.enqueue(path, line).result(TIMEOUT)
+    until(lambda: program.send_signal(signal.SIGTERM) or program.poll() is not None)
+    assert (program.returncode, sorted(path.read_text().split())) == (0, list("abcde"))
+    assert sorted(gzip.decompress(path.with_suffix(".gz").read_bytes()).decode().split()) == list("abcde")
+
+
+def test_later_interrupt_aborts_shutdown(worker, tmp_path):
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it, and so would the worker
+    program, handle = worker("jobs", "--concurrency=1", "--drain-timeout=600"), jobs.hold.enqueue(tmp_path / "never")
+    pid, began_at = until(lambda: handle.status().progress), time.monotonic()
+    until(lambda: program.send_signal(signal.SIGINT) or program.poll() is not None)
+    assert (program.returncode, time.monotonic() - began_at >= 1) == (130, True)
+    until(lambda: not is_running(pid))
 
 
 @pytest.mark.parametrize("flags", [(), ("--in-process",)])

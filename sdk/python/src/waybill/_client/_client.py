@@ -348,9 +348,10 @@ class Client:
         return Scoped(self, _names.EXECUTION.check(execution))
 
     async def run(self) -> None:
-        """Wait for SIGINT or SIGTERM, and then close the client. A second signal has its usual effect.
+        """Wait for SIGINT or SIGTERM, and then close the client.
 
-        It must be called on the main thread. Errors are those of `wait_closed` and `close`.
+        Further signals do not disturb the shutdown, except for a SIGINT at least a second after the first signal, which
+        has its usual effect. It must be called on the main thread. Errors are those of `wait_closed` and `close`.
         """
         if threading.current_thread() is not threading.main_thread():
             raise invalid("run handles signals, so it must be called on the main thread: use wait_closed")

@@ -2,7 +2,6 @@
 
 import asyncio
 import concurrent.futures
-import contextlib
 import contextvars
 import functools
 import os
@@ -10,7 +9,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -107,20 +106,10 @@ class Core:
     def is_closing(self) -> bool:
         return self._closing.is_set
 
-    @contextlib.contextmanager
-    def closing_on_signal(self) -> Iterator[None]:
-        """Make the first SIGINT or SIGTERM start a graceful shutdown. Use it on the main thread."""
-
-        def shut_down(*_: object) -> None:
-            restore()
-            self.begin_close()
-
+    def closing_on_signal(self) -> _signals.GracefulStop:
+        """Return a context in which SIGINT or SIGTERM starts a graceful shutdown."""
         self.runtime.interruptions = Detector()
-        restore = _signals.install(shut_down)
-        try:
-            yield
-        finally:
-            restore()
+        return _signals.GracefulStop(self.begin_close)
 
     def join(self) -> None:
         self._io.join(_JOIN_TIMEOUT)

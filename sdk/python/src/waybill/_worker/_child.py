@@ -27,7 +27,7 @@ from waybill._wire._concurrency import log
 from waybill._wire._delivery import CancelReason, Delivery
 from waybill._wire._errors import Code, WaybillError, error_text, invalid
 from waybill._wire._failure import Failure
-from waybill._worker import _logging, _messages, _stack_probe, _telemetry
+from waybill._worker import _files, _logging, _messages, _stack_probe, _telemetry
 
 _EXIT_TIMEOUT = 5
 
@@ -122,7 +122,7 @@ class _Child:
                     self._apply_cancellation()
             threading.Timer(_EXIT_TIMEOUT, os.killpg, (0, signal.SIGKILL)).start()
             atexit._run_exitfuncs()  # for example to export spans
-            sys.stdout.flush()
+            _files.close_all()
         finally:
             os.killpg(0, signal.SIGKILL)
 

@@ -173,7 +173,8 @@ def _run(flags: argparse.Namespace) -> None:
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
-        with core.closing_on_signal():  # a handler can start before the registration is confirmed
+        # A handler can start before the registration is confirmed.
+        with _exiting_on_interrupt(), core.closing_on_signal():
             try:
                 _groups.serve(app, client, health.groups)
             except WaybillError:
@@ -183,6 +184,17 @@ def _run(flags: argparse.Namespace) -> None:
                 health.core = core
                 log.info("worker is ready: handlers=%d concurrency=%d", len(handlers), concurrency)
             client.wait_closed()
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)  # exit handlers have yet to run, and files to be closed
+
+
+@contextlib.contextmanager
+def _exiting_on_interrupt() -> Iterator[None]:
+    """Abort a shutdown. Unwinding would close the client, which waits for the running handlers again."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        log.warning("aborting the shutdown; the running messages will be delivered again")
+        os._exit(128 + signal.SIGINT)
 
 
 def _cpu_count() -> int:
@@ -198,6 +210,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except WaybillError as error:
         print(f"waybill-worker: {error}", file=sys.stderr)
         return 1
-    except KeyboardInterrupt:  # before the worker is connected, or during its shutdown
+    except KeyboardInterrupt:  # before the worker is connected, or after its last handler
         return 128 + signal.SIGINT
     return 0
