@@ -9,9 +9,11 @@ import time
 import unittest
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
+from unittest import mock
 
 import waybill
 from waybill import testing
+from waybill._wire._concurrency import HANDLER_DAEMON
 
 app = waybill.App("a")
 FORK = multiprocessing.get_context("fork")
@@ -136,3 +138,38 @@ class BackgroundTest(unittest.TestCase):
         self.addCleanup((released := threading.Event()).set)
         library = compile("thread.start()", "/lib/site-packages/library.py", "exec")
         call(lambda: exec(library, {"__name__": "library", "thread": threading.Thread(target=released.wait)}))
+
+    def test_stage_waits_only_briefly_for_daemons(self):
+        self.addCleanup((released := threading.Event()).set)
+
+        def thread():
+            threading.Thread(target=released.wait, args=[5], daemon=True).start()
+
+        def work_of_thread():
+            (daemon := threading.Thread(target=self.shared.submit, args=[released.wait, 5])).daemon = True
+            daemon.start()
+            daemon.join()
+
+        def process():
+            (daemon := FORK.Process(target=time.sleep, args=[5], daemon=True)).start()
+            self.addCleanup(daemon.kill)
+
+        for handler in thread, work_of_thread, process:
+            with self.subTest(handler.__name__), mock.patch("waybill._application._background._DAEMON_GRACE", 0.01):
+                began_at = time.monotonic()
+                call(handler)
+                self.assertLess(time.monotonic() - began_at, 5)
+
+    def test_prompt_daemon_gives_its_item(self):
+        self.assertEqual(emitted(lambda: threading.Thread(target=emit_late, args=[0], daemon=True).start()), ALL[:1])
+
+    def test_thread_that_only_inherits_the_daemon_flag_gives_its_item(self):
+        got = []
+        with mock.patch("waybill._application._background._DAEMON_GRACE", 0):
+            run = threading.Thread(
+                target=lambda: got.extend(emitted(lambda: threading.Timer(0.05, emit, [0]).start())),
+                daemon=HANDLER_DAEMON,
+            )
+            run.start()
+            run.join()
+        self.assertEqual(got, ALL[:1])

@@ -9,20 +9,24 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable
+from time import monotonic
 from typing import Any
 
 from opentelemetry import context
 
 from waybill._client import _strays
+from waybill._wire._concurrency import HANDLER_DAEMON
 from waybill._wire._errors import WaybillError
 
 _CALLERS_OF_START = frozenset(("sentry_sdk", "opentelemetry", "ddtrace", "wrapt"))  # they wrap the same methods
 _CALLERS_OF_SUBMIT = _CALLERS_OF_START | {"asyncio", "concurrent"}
+_DAEMON_GRACE = 1  # the seconds for which a stage that has returned waits for its daemons
 
 REFUSALS: weakref.WeakSet[BaseException] = weakref.WeakSet()
 """The errors that `emit` and `after` have raised."""
 
 _CURRENT: contextvars.ContextVar[Background] = contextvars.ContextVar("waybill.background")
+_IS_DAEMON = contextvars.ContextVar("waybill.is_daemon", default=False)  # also in the work that a daemon starts
 _running: set[Background] = set()
 _lock = threading.RLock()  # the garbage collector can end an abandoned coroutine
 
@@ -31,7 +35,8 @@ class Background:
     """The work that one run of a stage has started. Create and end it in the handler's own context.
 
     It ignores work that libraries start, such as the threads of a connection pool, which never end. `package` is the
-    stage's top-level package, which is no library even if it is installed like one.
+    stage's top-level package, which is no library even if it is installed like one. A daemon thread or process need not
+    end either, so it counts only briefly, as does the work that it starts.
     """
 
     def __init__(self, package: str) -> None:
@@ -39,6 +44,7 @@ class Background:
         """Why the run may have lost a message."""
         self._package = package
         self._pending: dict[Any, Callable[[], bool]] = {}  # with a function that reports whether it has ended
+        self._daemons_until: float | None = None
         _collect_strays()  # earlier ones are not those of this run
         _running.add(self)
         self._entered = _CURRENT.set(self)
@@ -47,6 +53,7 @@ class Background:
 
     def unfinished(self) -> object:
         """Return a thread, task, future or process that has not ended, or None. In that case `error` is final."""
+        self._daemons_until = self._daemons_until or monotonic() + _DAEMON_GRACE
         while pending := self._pending.copy():  # work can start more work before it ends
             for work, has_ended in pending.items():
                 if not has_ended():
@@ -62,8 +69,14 @@ class Background:
         if _CURRENT.get(None) is self:
             _CURRENT.reset(self._entered)
 
+    def _add(self, work: Any, has_ended: Callable[[], bool], is_daemon: bool) -> None:
+        self._pending[work] = (lambda: has_ended() or self._is_past_grace()) if is_daemon else has_ended
+
+    def _is_past_grace(self) -> bool:
+        return self._daemons_until is not None and monotonic() >= self._daemons_until
+
     def _add_future(self, future: Any) -> None:
-        self._pending[future] = future.done
+        self._add(future, future.done, _IS_DAEMON.get())
         future.add_done_callback(self._finish)
 
     def _finish(self, work: Any) -> None:
@@ -96,11 +109,13 @@ def _owner(skipped: frozenset[str]) -> Background | None:
     return run if package == run._package or not is_library else None
 
 
-def _inherit(function: Callable[..., Any], owner: Background | None) -> Callable[..., Any]:
+def _inherit(function: Callable[..., Any], owner: Background | None, is_daemon: bool = False) -> Callable[..., Any]:
     """Give a function on another thread this SDK's context variables. Others may be unsafe to share."""
     values = [item for item in contextvars.copy_context().items() if item[0].name.startswith("waybill.")]
     if not values:
         return function
+    if owner and is_daemon:
+        values.append((_IS_DAEMON, True))
     trace = context.get_current() if owner else None
 
     def run(*args: Any, **kwargs: Any) -> Any:
@@ -115,7 +130,7 @@ def _inherit(function: Callable[..., Any], owner: Background | None) -> Callable
         finally:
             if attached:
                 context.detach(attached)
-            for token in entered:
+            for token in reversed(entered):
                 token.var.reset(token)
 
     return run
@@ -127,11 +142,12 @@ def _track_start(kind: Any) -> None:
     @functools.wraps(original)
     def start(self: Any) -> None:
         owner = _owner(_CALLERS_OF_START)
-        if kind is threading.Thread and (run := _inherit(self.run, owner)) != self.run:
+        is_daemon = _IS_DAEMON.get() or (bool(self.daemon) and self.daemon is not HANDLER_DAEMON)
+        if kind is threading.Thread and (run := _inherit(self.run, owner, is_daemon)) != self.run:
             self.run = run
         original(self)
         if owner:
-            owner._pending[self] = lambda: getattr(self, "_closed", False) is True or not self.is_alive()
+            owner._add(self, lambda: getattr(self, "_closed", False) is True or not self.is_alive(), is_daemon)
 
     kind.start = start
 

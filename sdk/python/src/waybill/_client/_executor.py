@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from waybill._client._tracing import handler_context
-from waybill._wire._concurrency import LoopThread, Mailbox, log
+from waybill._wire._concurrency import HANDLER_DAEMON, LoopThread, Mailbox, log
 from waybill._wire._delivery import CancelReason, Input
 from waybill._wire._errors import check_returned, invalid
 
@@ -139,7 +139,7 @@ class Executor:
         self._queue.put(run)
         if self._threaded_runs > len(self._threads):
             # Unlike those of ThreadPoolExecutor, daemon threads cannot keep a stuck handler's process alive.
-            thread = threading.Thread(target=self._serve, name="waybill-handler", daemon=True)
+            thread = threading.Thread(target=self._serve, name="waybill-handler", daemon=HANDLER_DAEMON)
             try:
                 thread.start()
                 self._threads.append(thread)

@@ -9,12 +9,21 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any
+from typing import Any, cast
 
 from waybill._wire._log import escape_record
 
 log = logging.getLogger("waybill")
 log.addFilter(escape_record)
+
+
+class _Truth(int):
+    """A true value with an identity of its own."""
+
+
+HANDLER_DAEMON = cast(bool, _Truth(1))
+"""The `daemon` flag of the threads that run handlers. A thread inherits the flag of its creator, so this value
+distinguishes a handler's ordinary threads from those that it has made daemons."""
 
 
 def run_inline[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -206,7 +215,7 @@ class LoopThread:
         self.loop = asyncio.SelectorEventLoop(_Selector()) if is_internal else asyncio.new_event_loop()
         self.mailbox = Mailbox(self.loop)
         self._stopping = Flag()
-        self._thread = threading.Thread(target=self._main, name=name, daemon=True)
+        self._thread = threading.Thread(target=self._main, name=name, daemon=HANDLER_DAEMON)
         self._thread.start()
 
     def _main(self) -> None:
