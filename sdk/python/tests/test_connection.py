@@ -43,6 +43,34 @@ class ConnectionTest(unittest.IsolatedAsyncioTestCase):
                 await connection.close()
         self.assertEqual(reply, {"ok": True})
 
+    async def test_limit_of_the_account_applies_from_the_start_of_each_link(self):
+        limits, writers, got = [1000, 500], [], asyncio.Queue()
+
+        async def serve(reader, writer):
+            """Announce the account's limit after the first PONG, as NATS does."""
+            writers.append(writer)
+            writer.write(b'INFO {"max_payload": 8000}\r\n')
+            info = b""
+            async for line in reader:
+                if line == b"PING\r\n":
+                    writer.write(info + b"PONG\r\n")
+                    info = info or b'INFO {"max_payload": %d}\r\n' % limits.pop(0)
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            urls = parse_urls(f"nats://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            connection = Connection(Dialer(urls, Login(waybill.Auth(), None, urls), "test"), self.fail)
+            connection.on_reconnect.append(lambda: got.put_nowait(connection.max_payload))
+            await connection.open()
+            try:
+                with self.assertRaisesRegex(waybill.WaybillError, "PAYLOAD_TOO_LARGE.*limit of 1000"):
+                    connection.send("subject", bytes(1500))
+                with self.assertLogs("waybill", "WARNING"):
+                    writers[0].close()
+                    self.assertEqual(await asyncio.wait_for(got.get(), 60), 500)
+            finally:
+                await connection.close()
+
     async def test_silent_link_is_left_early_only_if_its_server_accepts_a_login(self):
         for is_accepted, want in (True, 4), (False, 15):
             seconds = []

@@ -15,7 +15,7 @@ class DialerTest(unittest.IsolatedAsyncioTestCase):
     async def test_tls_stays_mandatory_once_server_has_demanded_it(self):
         is_mandatory, greetings = [], [{}, {"tls_required": True}, {}]
 
-        async def open_link(link, options):
+        async def open_link(link, options, is_probe):
             is_mandatory.append("tls" in options)
             link._server_info = greetings.pop(0)
 

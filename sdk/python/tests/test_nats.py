@@ -37,8 +37,9 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
 
         async def serve(reader, writer):
             writer.write(b'INFO {"max_payload": 99, "headers": true, "connect_urls": ["other:1"]}\r\n')
-            await reader.readuntil(b"PING\r\n")
-            writer.write(b"PONG\r\n")
+            for _ in range(2):
+                await reader.readuntil(b"PING\r\n")
+                writer.write(b"PONG\r\n")
             events.put_nowait((await reader.readuntil(b"PING\r\n")).split())
             writer.write(b"PONG\r\n")
             writer.write(b"HMSG in 1 18 20\r\nNATS/1.0\r\nA: b\r\n\r\nhi\r\n")

@@ -67,7 +67,6 @@ class Connection:
         self.user = dialer.user
         self.prefix = "wb.v1." if self.user == LOCAL_USER else f"wb.v1.user.{self.user}."
         self.is_secured = False
-        self.max_payload = 0
         self.default_timeout = 10.0
         self.reconnects = 0
         self.failure: WaybillError | None = None
@@ -86,6 +85,7 @@ class Connection:
         self._dialer = dialer
         self._on_failure = on_failure
         self._link: Link | None = None
+        self._last_max_payload = 0
         self._settled = Flag()  # set while connected, and after a failure
         self._membership = Membership()
         self._receivers: dict[str, tuple[str, Receiver]] = {}
@@ -100,6 +100,12 @@ class Connection:
     @property
     def is_connected(self) -> bool:
         return self._link is not None and self._link.is_connected
+
+    @property
+    def max_payload(self) -> int:
+        """The size limit that the server has announced last, also during a reconnect."""
+        link = self._link  # handler threads read it too
+        return link.max_payload if link else self._last_max_payload
 
     def new_inbox(self) -> str:
         return ("_INBOX." if self.user == LOCAL_USER else f"_INBOX_{self.user}.") + secrets.token_urlsafe(12)
@@ -133,7 +139,7 @@ class Connection:
         link = self._link
         if link is None or not link.is_connected:
             return False
-        if (size := len(data) + (header_bytes(headers) if headers else 0)) > self.max_payload:
+        if (size := len(data) + (header_bytes(headers) if headers else 0)) > link.max_payload:
             raise WaybillError(
                 Code.PAYLOAD_TOO_LARGE,
                 f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
@@ -272,13 +278,14 @@ class Connection:
             exchange.resolve(WaybillError(self.failure.code, self.failure.message))
 
     def _attach(self, link: Link) -> None:
-        self._link, self.max_payload = link, link.max_payload
+        self._link = link
         self._membership.reset(link.announced)
         for subject, (queue, receiver) in self._receivers.items():
             self._subscriptions[subject] = link.listen(subject, queue, receiver)
         self._settled.set()
 
     def _detach(self) -> Link | None:
+        self._last_max_payload = self.max_payload
         link, self._link = self._link, None
         self.contact_until, self.slow_round_trips = 0.0, 0
         self._subscriptions.clear()

@@ -43,12 +43,13 @@ class Dialer:
         except OSError, ValueError:
             return False
 
-    async def _dial(self, address: str, on_denied: Callable[[str], None], **extra: str) -> Link:
+    async def _dial(self, address: str, on_denied: Callable[[str], None] | None, **extra: str) -> Link:
+        """Open a link. Without `on_denied`, it is only a probe."""
         options = {**self._login.nats_options(), "name": self._name, **extra}
         if address not in self.configured and has_ip_address(address):
             options["tls_hostname"] = self._host  # nodes announce IP addresses, which a certificate rarely lists
-        link = Link(address, on_denied)
-        await link.open(options)
+        link = Link(address, on_denied or (lambda _: None))
+        await link.open(options, is_probe=on_denied is None)
         if link.uses_tls:  # otherwise a forged greeting at a reconnect would obtain the credentials in plain text
             self._login.requires_tls = True
         return link
@@ -56,7 +57,7 @@ class Dialer:
     async def accepts(self, address: str, **extra: str) -> bool:
         """Report whether a server accepts a login."""
         try:
-            link = await self._dial(address, lambda _: None, **extra)
+            link = await self._dial(address, None, **extra)
         except WaybillError:
             return False
         await link.abort()

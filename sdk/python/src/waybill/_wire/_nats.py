@@ -121,8 +121,11 @@ class Link(nats.aio.client.Client):
         self._last_failure: Exception | None = None
         self._receivers: dict[int, Receiver] = {}  # by subscription id
 
-    async def open(self, options: dict[str, Any]) -> None:
-        """Connect and log in. Raises FORBIDDEN if the login or the certificate is refused, otherwise UNAVAILABLE."""
+    async def open(self, options: dict[str, Any], *, is_probe: bool = False) -> None:
+        """Connect and log in. Raises FORBIDDEN if the login or the certificate is refused, otherwise UNAVAILABLE.
+
+        A probe only tests the login, so it does not wait for `max_payload` and `announced` to be final.
+        """
         connecting = self.connect(
             f"nats://{self.address}",
             allow_reconnect=False,
@@ -141,8 +144,9 @@ class Link(nats.aio.client.Client):
             await asyncio.wait_for(connecting, _DIAL_TIMEOUT)
             if not self.is_connected:
                 raise ConnectionError("the server closed the connection")
-            if self.is_clustered and not self.announced:
-                # The library discards the addresses that precede the TLS handshake. The server repeats them now.
+            if not is_probe:
+                # A second INFO follows the login. It has the account's max_payload, and repeats the addresses that the
+                # library discards if they precede the TLS handshake.
                 await asyncio.wait_for(self.ping(), _DIAL_TIMEOUT)
         except BaseException as error:
             await self.abort()
@@ -247,6 +251,7 @@ class Link(nats.aio.client.Client):
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         self.announced = info.get("connect_urls") or []
+        self._max_payload = info.get("max_payload", self._max_payload)
         if initial_connection and "tls" in self.options:
             # The library would send the credentials in plain text to a server that does not demand TLS.
             info["tls_required"] = True
