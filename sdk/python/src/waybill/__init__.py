@@ -1,7 +1,7 @@
 """Publish and consume Waybill messages, jobs and function calls.
 
 Declare typed jobs and stages on an `App`, and run them with `waybill-worker`. `connect` and `connect_sync` return the
-client on which an `App` is built. All durations are seconds.
+client on which an `App` is built. A `Duration` is a number of seconds or a `timedelta`.
 """
 
 from waybill._application._app import App
@@ -39,7 +39,7 @@ from waybill._client._run import Run, RunCancelled, RunError, RunFailed, RunOpti
 from waybill._client._transaction import publish_tx, publish_tx_async
 from waybill._wire._auth import Auth
 from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from waybill._wire._errors import Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
+from waybill._wire._errors import Cancelled, Code, Duration, Outcome, Reject, RetryAfter, Snooze, WaybillError
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic
 from waybill._wire._options import (
     AppOptions,
@@ -69,6 +69,7 @@ __all__ = [
     "ConnectOptions",
     "Delivery",
     "Destination",
+    "Duration",
     "ExecutionCounts",
     "ExecutionState",
     "ExecutionStatus",

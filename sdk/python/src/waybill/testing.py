@@ -24,6 +24,7 @@ from waybill._application._setup import override_setup
 from waybill._application._stage import StageHandler
 from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
+from waybill._wire import _typed
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message, PublishOptions, Queue, Signal
@@ -51,7 +52,7 @@ class Mesh:
     """The URL of the console and the HTTP API."""
 
     def __enter__(self) -> Self:
-        if not (program := shutil.which(os.environ.get("WAYBILL_PROGRAM") or "waybill")):
+        if not (program := shutil.which(_typed.environment("WAYBILL_PROGRAM") or "waybill")):
             raise WaybillError(Code.UNAVAILABLE, "waybill was not found: add it to PATH or set WAYBILL_PROGRAM")
         with contextlib.ExitStack() as stack:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="waybill-")))

@@ -234,7 +234,7 @@ def test_health_reports_hung_threads(worker, tmp_path):
         (["jobs.py"], "without .py", 1),
         (["jobs", "--in-process", "--only=pid,typo"], "no job or stage 'typo'", 1),
         (["jobs", "--in-process", "--max-runs=1"], "omit --in-process", 2),
-        (["jobs", "--concurrency=1", "--drain-timeout=-1"], "invalid drain_timeout", 1),
+        (["jobs", "--concurrency=1", "--drain-timeout=-1"], "--drain-timeout: .* must not be negative", 2),
     ],
 )
 def test_invalid_command_is_refused(start, arguments, error, code):

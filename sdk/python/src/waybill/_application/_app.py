@@ -25,7 +25,7 @@ from waybill._client._client import DEFAULT_URL, SyncClient
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._run import EndHandler, Run, RunOptions
 from waybill._client._transaction import Executor
-from waybill._wire import _names, _options
+from waybill._wire import _names, _options, _typed
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
@@ -354,9 +354,9 @@ class App:
     def _settings(self) -> tuple[str, ConnectOptions]:
         if TEST_URLS:
             return TEST_URLS[-1], {"namespace": self.name}
-        url = self._url or os.environ.get("WAYBILL_NATS") or os.environ.get("NATS_URL") or DEFAULT_URL
+        url = self._url or _typed.environment("WAYBILL_NATS") or _typed.environment("NATS_URL") or DEFAULT_URL
         options: ConnectOptions = {**self._options, "auth": self._options.get("auth") or Auth.from_env()}
-        if user := os.environ.get("WAYBILL_USER"):
+        if user := _typed.environment("WAYBILL_USER"):
             options.setdefault("user", user)
         return url, options
 

@@ -18,7 +18,7 @@ from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import FunctionHandler, Handler
-from waybill._wire._errors import Code, WaybillError, check_seconds, invalid
+from waybill._wire._errors import Code, Duration, WaybillError, check_seconds, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 
@@ -76,7 +76,7 @@ class Client:
         await self.close()
 
     async def publish(
-        self, to: Destination, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+        self, to: Destination, data: bytes | str, *, timeout: Duration | None = None, **options: Unpack[PublishOptions]
     ) -> Receipt:
         """Publish one message, and return once it is stored.
 
@@ -95,7 +95,7 @@ class Client:
             return result
         raise WaybillError(result.code, result.message)  # several items can share one error object
 
-    async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Receipt]:
+    async def publish_many(self, messages: Iterable[Message], *, timeout: Duration | None = None) -> list[Receipt]:
         """Publish messages in a pipeline, and return their receipts. Messages to one destination keep their order.
 
         It retries like `publish`, until a destination has made no progress for `timeout` seconds. If a message fails,
@@ -133,14 +133,13 @@ class Client:
         if declaration and (again or declaration.queue not in core.declarer.declared):
             await self._waiter.result(core.submit(lambda: core.declarer.declare(declaration)))
 
-    async def _publish(self, items: list[Outgoing], timeout: float | None) -> None:
-        if timeout is not None:
-            check_seconds("timeout", timeout)
+    async def _publish(self, items: list[Outgoing], timeout: Duration | None) -> None:
+        seconds = None if timeout is None else check_seconds("timeout", timeout)
         core = await self._connector.open(self._waiter)
         for item in items:
             item.span = core.tracing.start_publish(item)
             _follow_ups.link_to_parent(item)
-        batch, interruption = Batch(items, timeout), None
+        batch, interruption = Batch(items, seconds), None
         try:
             await self._waiter.publish(core, batch)
         except BaseException as error:
@@ -163,7 +162,7 @@ class Client:
         function: str,
         data: bytes | str,
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         **options: Unpack[PublishOptions],
     ) -> Receipt:
         """Store a job for a function in the client's namespace. `data` is the function's JSON input.
@@ -262,7 +261,7 @@ class Client:
         served.accepts_calls = core.session.application is None
         return await self._add(core, served)
 
-    async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: float = 10) -> bytes:
+    async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: Duration = 10) -> bytes:
         """Call a function and return its output. The call is not retried.
 
         Raises FUNCTION_NOT_FOUND if no worker serves the function, and FUNCTION_FAILED or the handler's own code if
@@ -270,11 +269,11 @@ class Client:
         """
         method = f"{_names.NAMESPACE.check(namespace)}/{_names.FUNCTION.check(function)}"
         body, core = payload(data), await self._open()
-        check_seconds("timeout", timeout)
+        seconds = check_seconds("timeout", timeout)
         span, headers = core.tracing.start_call(method)
         with _tracing.ending(span):
             return await self._waiter.result(
-                core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, timeout))
+                core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, seconds))
             )
 
     async def execution_status(self, execution: str) -> ExecutionStatus:
@@ -331,7 +330,7 @@ class Client:
         await self._declare(job.to, again=True)
         return await self._request_execution(verb, execution, body)
 
-    async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
+    async def wait_execution(self, execution: str, *, timeout: Duration | None = None) -> ExecutionStatus:
         """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
 
         If the execution cannot finish, for example because a queue is paused, it logs a warning and keeps waiting.
@@ -437,7 +436,7 @@ class Scoped:
         self.execution = execution
 
     async def publish(
-        self, name: str, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+        self, name: str, data: bytes | str, *, timeout: Duration | None = None, **options: Unpack[PublishOptions]
     ) -> Receipt:
         """Publish to a route or topic. See `Client.publish`."""
         to = Topic(name) if _names.is_topic(name) else Queue(self.execution, name)

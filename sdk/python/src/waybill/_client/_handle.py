@@ -11,7 +11,7 @@ from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._wait import Wait
 from waybill._wire._concurrency import run_inline
 from waybill._wire._connection import Connection
-from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._errors import Code, Duration, WaybillError, invalid
 
 _HANDLE = re.compile(
     r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE
@@ -115,7 +115,7 @@ class Handle[T]:
         """The awaitable form of `status`."""
         return await self._status(Waiter(), payload)
 
-    def result(self, timeout: float | None = None) -> T:
+    def result(self, timeout: Duration | None = None) -> T:
         """Wait until the message has finished, and return its handler's output. It outlasts outages.
 
         Raises `MessageDead`, `MessageCancelled` or `ResultNotKept` if there is no output, `ResultTimeout` after
@@ -124,7 +124,7 @@ class Handle[T]:
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
-    async def result_async(self, timeout: float | None = None) -> T:
+    async def result_async(self, timeout: Duration | None = None) -> T:
         """The awaitable form of `result`."""
         return await self._result(Waiter(), timeout)
 
@@ -148,7 +148,7 @@ class Handle[T]:
             waiter, lambda core: request(core.connection, "cancel", self.id, {"actor": core.name}, None, _CANCEL_HOLD)
         )
 
-    async def _result(self, waiter: Waiter, timeout: float | None) -> T:
+    async def _result(self, waiter: Waiter, timeout: Duration | None) -> T:
         wait = Wait("message", self.id, timeout)
         status = await self._run(waiter, lambda core: _wait(core.connection, wait))
         return await self._read(_output(status), waiter)

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
-from waybill._wire._errors import WaybillError, check_seconds, is_transient
+from waybill._wire._errors import Duration, WaybillError, check_seconds, is_transient
 
 _HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
 _REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
@@ -31,7 +31,7 @@ class _Status(Protocol):
 class Wait:
     """Create it in the caller's context, and run it on the I/O thread. `kind` is `message` or `execution`."""
 
-    def __init__(self, kind: str, id: str, timeout: float | None) -> None:
+    def __init__(self, kind: str, id: str, timeout: Duration | None) -> None:
         self.id = id
         self.warnings: Sequence[str] = ()
         """Why the wait has not ended, according to the latest request."""

@@ -10,6 +10,7 @@ from urllib.parse import SplitResult, unquote
 
 from nats.aio.client import RawCredentials
 
+from waybill._wire import _typed
 from waybill._wire._errors import Code, WaybillError, invalid
 
 LOCAL_USER = "local"
@@ -60,12 +61,10 @@ class Auth:
         They are NATS_NKEY, NATS_CREDS, NATS_USER, NATS_PASSWORD_FILE, NATS_TOKEN_FILE, NATS_CA, NATS_CERT, NATS_KEY
         and NATS_TLS_FIRST.
         """
-        first = os.environ.get("NATS_TLS_FIRST") or "false"
-        if first.lower() not in ("1", "t", "true", "0", "f", "false"):
-            raise invalid(f"invalid NATS_TLS_FIRST {first!r}: must be true or false")
+        is_first = _typed.parse("NATS_TLS_FIRST", os.environ.get("NATS_TLS_FIRST") or "false", _typed.boolean)
         names = ("nkey", "creds", "user", "password_file", "token_file", "ca", "cert", "key")
-        values = {name: os.environ.get(f"NATS_{name.upper()}") or None for name in names}
-        return cls(**values, tls_first=first.lower() in ("1", "t", "true"))
+        values = {name: _typed.environment(f"NATS_{name.upper()}") for name in names}
+        return cls(**values, tls_first=is_first)
 
     def _login_methods(self) -> list[str]:
         return [name for name in ("nkey", "creds", "user", "token_file") if getattr(self, name)]
@@ -91,7 +90,7 @@ class Login:
             if not (seed := _SEED.search(contents)):
                 raise invalid(f"the nkey file {str(auth.nkey)!r} contains no user seed (a line that starts with SU)")
             self._fixed = {"nkeys_seed_str": seed[1]}
-            if user is None and (comment := _USER_COMMENT.match(contents)):
+            if user is None and (comment := _USER_COMMENT.match(contents.lstrip())):
                 user = comment[1].strip()
         self.user = LOCAL_USER if user is None else user
         if not isinstance(self.user, str) or not _USER_NAME.fullmatch(self.user):
@@ -127,7 +126,7 @@ class Login:
 
 def _read(what: str, path: File) -> str:
     try:
-        contents = Path(path).read_text(encoding="utf-8").rstrip("\r\n")
+        contents = Path(path).read_text(encoding="utf-8-sig").strip("\r\n")
     except (OSError, ValueError) as error:
         raise invalid(f"failed to read the {what} file: {error}") from None
     if not contents.strip():

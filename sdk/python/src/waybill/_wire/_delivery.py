@@ -4,10 +4,10 @@ import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, Protocol, Unpack
 
-from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
+from waybill._wire._errors import Cancelled, Code, Duration, Outcome, WaybillError, invalid
 from waybill._wire._message import PublishOptions, Signal
 
 CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
@@ -67,11 +67,12 @@ class Input:
         if self._reason:
             raise Cancelled(self._reason)
 
-    def wait_cancelled(self, timeout: float | None = None) -> bool:
+    def wait_cancelled(self, timeout: Duration | None = None) -> bool:
         """Block until the handler is cancelled or `timeout` seconds have passed, and report whether it is cancelled."""
         with _EVENT_LOCK:
             event = self._event = self._event or threading.Event()
-        return self._reason is not None or event.wait(timeout)
+        seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+        return self._reason is not None or event.wait(seconds)
 
     def _cancel(self, reason: CancelReason) -> None:
         self._reason = reason

@@ -3,9 +3,13 @@
 import enum
 import json
 import math
+from datetime import timedelta
 
 MAX_ERROR_BYTES = 8192
-MAX_SECONDS = 10 * 365 * 24 * 3600
+_YEAR = 365 * 24 * 3600
+
+Duration = float | timedelta
+"""A number of seconds, or a `timedelta`."""
 
 
 class Code(enum.StrEnum):
@@ -79,10 +83,9 @@ class RetryAfter(Exception):
     The mesh caps the delay at one hour, or at the subscription's backoff if that is longer.
     """
 
-    def __init__(self, delay: float, message: str = "retry requested") -> None:
+    def __init__(self, delay: Duration, message: str = "retry requested") -> None:
         super().__init__(delay, message)
-        milliseconds("retry delay", delay, minimum=0)
-        self.delay = delay
+        self.delay = check_seconds("retry delay", delay, minimum=0)
         self.message = message
 
     def __str__(self) -> str:
@@ -95,10 +98,9 @@ class Snooze(Exception):
     The mesh uses at least 0.1 s and at most one year. The message keeps its position in a FIFO group.
     """
 
-    def __init__(self, delay: float) -> None:
+    def __init__(self, delay: Duration) -> None:
         super().__init__(delay)
-        milliseconds("snooze delay", delay, minimum=0)
-        self.delay = delay
+        self.delay = check_seconds("snooze delay", delay, minimum=0)
 
     def __str__(self) -> str:
         return f"snoozed for {self.delay:g}s"
@@ -148,16 +150,18 @@ def is_transient(error: WaybillError) -> bool:
     return error.code in (Code.UNAVAILABLE, Code.TIMEOUT)
 
 
-def check_seconds(option: str, seconds: object, minimum: float = 0.001) -> float:
-    """Validate a duration in seconds and return it."""
-    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not minimum <= seconds <= MAX_SECONDS:
-        raise invalid(f"invalid {option} {seconds!r}: must be a number of seconds from {minimum:g} to ten years")
+def check_seconds(option: str, duration: object, minimum: float = 0.001, years: int = 10) -> float:
+    """Validate a `Duration`, and return its seconds."""
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not minimum <= seconds <= years * _YEAR:
+        limits = f"from {minimum:g} to {'one year' if years == 1 else 'ten years'}"
+        raise invalid(f"invalid {option} {duration!r:.80}: must be a number of seconds {limits}, or such a timedelta")
     return seconds
 
 
-def milliseconds(option: str, seconds: object, minimum: float = 0.001) -> int:
-    """Validate a duration in seconds and round it up to milliseconds."""
-    return math.ceil(round(check_seconds(option, seconds, minimum) * 1000, 6))
+def milliseconds(option: str, duration: object, minimum: float = 0.001, years: int = 10) -> int:
+    """Validate a `Duration`, and round it up to milliseconds."""
+    return math.ceil(round(check_seconds(option, duration, minimum, years) * 1000, 6))
 
 
 def error_text(error: BaseException) -> str:

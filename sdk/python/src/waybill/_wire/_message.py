@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple, TypedDict, Unpack
 
 from waybill._wire import _names
-from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
+from waybill._wire._errors import Code, Duration, WaybillError, invalid, milliseconds
 from waybill._wire._options import check_known, integer, milliseconds_in_year
 
 _MAX_HEADER_BYTES = 64 << 10
@@ -91,11 +91,11 @@ class PublishOptions(TypedDict, total=False):
     """Of the messages with this key for one route of an execution, only the first is stored. It can be any text."""
     replace: bool | None
     """Store the message even if its `unique_key` is held, and discard the pending one. With `delay`, this debounces."""
-    delay: float | None
+    delay: Duration | None
     """Seconds by which delivery is delayed, up to ten years."""
     deliver_at: datetime | None
     """The earliest time of delivery, with a time zone. It cannot be combined with `delay`."""
-    ttl: float | None
+    ttl: Duration | None
     """Discards the message unless its first attempt starts within this many seconds after it is due."""
     expires_at: datetime | None
     """Discards the message unless its first attempt starts by this time. It cannot be combined with `ttl`."""
@@ -111,7 +111,7 @@ class Signal(NamedTuple):
     """The signal for which a follow-up waits, and the limit of that wait in seconds."""
 
     name: str
-    timeout: float | None
+    timeout: Duration | None
 
     def headers(self) -> dict[str, str]:
         """Return the follow-up's headers. Raises INVALID_ARGS."""

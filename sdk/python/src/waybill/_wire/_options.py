@@ -1,20 +1,18 @@
 """The options of clients, subscriptions and queues, and their wire form."""
 
 import json
-import re
 import uuid
 from collections.abc import Collection, Mapping
 from typing import Any, Literal, TypedDict
 
 from opentelemetry.trace import TracerProvider
 
-from waybill._wire import _names
+from waybill._wire import _names, _typed
 from waybill._wire._auth import Auth
-from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
+from waybill._wire._errors import Code, Duration, WaybillError, invalid, milliseconds
 
 DEFAULT_CONCURRENCY = 10
 MAX_CONCURRENCY = 65536
-_YEAR = 365 * 86_400
 
 OnDeadLetter = Literal["continue", "block", "divert"]
 
@@ -22,9 +20,9 @@ OnDeadLetter = Literal["continue", "block", "divert"]
 class AppOptions(TypedDict, total=False):
     """The connection options that `App` and `connect` have in common."""
 
-    drain_timeout: float
+    drain_timeout: Duration
     """Seconds for which `close` and `stop` wait for running handlers before they cancel them. The default is 25."""
-    liveness_timeout: float
+    liveness_timeout: Duration
     """Seconds for which the process may be blocked or disconnected before the mesh redelivers its messages, from 15 to
     the mesh's `max_liveness_timeout_ms`. If a handler holds the GIL, use its longest run plus 10 s. After a crash, the
     messages wait this long. By default a worker is lost after 15 s. It then raises its own timeout once
@@ -55,7 +53,7 @@ class _DeliveryOptions(TypedDict, total=False):
     """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
     max_priority: int
     """1 to 255 enables priorities. A named queue cannot change it later."""
-    timeout: float
+    timeout: Duration
     """The seconds allowed for one attempt. The default is 1,800, or 30 for an observer. A subscription's value applies
     only to its own deliveries."""
 
@@ -77,27 +75,27 @@ class JobQueueOptions(_DeliveryOptions, total=False):
     group_concurrency: int
     """Like `queue_concurrency`, for each message group, and so for a stage in each run. The default is no limit."""
     rate_limit: str
-    """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
-    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a stage or `*/ROUTE` it applies to
-    all runs together, which take turns."""
+    """The most deliveries, including retries, that start in any period across all workers, such as `10/s` or
+    `100/5m`. With `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a stage or `*/ROUTE` it
+    applies to all runs together, which take turns."""
     group_rate_limit: str
     """Like `rate_limit`, for each message group. On a stage or `*/ROUTE`, a group's limit spans all runs."""
-    delay: float
+    delay: Duration
     """The seconds between a publish and its first delivery. The default is 0."""
     max_retries: int
     """The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3."""
-    backoff: float
+    backoff: Duration
     """The seconds before the second attempt. The default is 1."""
     backoff_type: Literal["exponential", "linear", "fixed"]
     """How the retry delay grows. The default is `exponential`, which doubles it with each attempt."""
-    backoff_max: float
+    backoff_max: Duration
     """The maximum retry delay in seconds, at least `backoff`. The default is 3,600, or `backoff` if that is longer."""
     backoff_jitter: Literal["none", "equal", "full"]
     """Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`."""
-    incompatible_grace: float
+    incompatible_grace: Duration
     """The seconds for which a message waits for a worker that can decode its arguments, from the first time that one
     hands it back. It is then dead-lettered. The default is 3,600."""
-    result_ttl: float
+    result_ttl: Duration
     """The seconds for which the result or error of a finished message is kept, which `Handle.result` requires. By
     default, none is kept. Observers cannot have it."""
     result_max_bytes: int
@@ -122,7 +120,7 @@ class QueueOptions(JobQueueOptions, _RouteOptions, total=False):
 
     once_field: str
     """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it."""
-    retention: float | Literal["forever"]
+    retention: Duration | Literal["forever"]
     """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
     the broker, and is 30 on builtin."""
 
@@ -192,11 +190,9 @@ def text(option: str, value: object) -> str:
     return value
 
 
-def milliseconds_in_year(option: str, seconds: object, minimum: float = 0.001) -> int:
-    """Convert a duration in seconds that may not exceed one year."""
-    if not isinstance(seconds, (int, float)) or not minimum <= seconds <= _YEAR:
-        raise invalid(f"invalid {option} {seconds!r:.80}: must be a number of seconds from {minimum} to one year")
-    return milliseconds(option, seconds)
+def milliseconds_in_year(option: str, duration: object, minimum: float = 0.001) -> int:
+    """Convert a `Duration` that may not exceed one year."""
+    return milliseconds(option, duration, minimum, years=1)
 
 
 def _boolean(option: str, value: object) -> bool:
@@ -205,29 +201,8 @@ def _boolean(option: str, value: object) -> bool:
     return value
 
 
-def _choice(option: str, value: object, *choices: str) -> object:
-    if value not in choices:
-        raise invalid(f"invalid {option} {value!r:.80}: must be one of {', '.join(choices)}")
-    return value
-
-
-def _rate_limit(option: str, value: object) -> object:
-    pattern = r"([1-9][0-9]{0,6})/([1-9][0-9]{0,4})([smh])(?:,burst=([1-9][0-9]{0,5}))?"
-    parts = re.fullmatch(pattern, value) if isinstance(value, str) else None
-    if (
-        parts
-        and int(parts[1]) <= 1_000_000
-        and int(parts[2]) <= {"s": 86_400, "m": 1440, "h": 24}[parts[3]]
-        and (parts[4] is None or 2 <= int(parts[4]) <= int(parts[1]) // 2)
-    ):
-        return value
-    if value == "none":
-        return value
-    raise invalid(
-        f"invalid {option} {value!r:.80}: must be COUNT/PERIOD, such as 100/1m, with a count from 1 to 1000000 and "
-        "a period from 1s to 24h in whole s, m or h, and optionally a burst from 2 to half the count, as in "
-        '1000/24h,burst=30; or "none"'
-    )
+def _choice(option: str, value: object, *choices: str) -> str:
+    return _typed.parse(option, value, _typed.choice(*choices))
 
 
 def _filter(value: object) -> object:
@@ -264,7 +239,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
             case "on_dead_letter":
                 fields[option] = _choice(option, value, "continue", "block", "divert")
             case "rate_limit" | "group_rate_limit":
-                fields[option] = _rate_limit(option, value)
+                fields[option] = _typed.parse(option, value, _typed.rate)
             case "execution":
                 fields[option] = _names.EXECUTION.check(value)
             case "observer_id":
@@ -273,8 +248,10 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields["group"] = _names.GROUP.check(value)
             case "filter" if filters := _filter(value):
                 fields["filters"] = filters
+            case "retention" if isinstance(value, str) and value.strip().lower() == "forever":
+                fields[option] = "forever"
             case "retention":
-                fields[option] = value if value == "forever" else f"{milliseconds(option, value, minimum=0)}ms"
+                fields[option] = f"{milliseconds(option, value, minimum=0)}ms"
             case "type":
                 fields[option] = _choice(option, value, "concurrent", "fifo")
             case "serial" | "backpressure":

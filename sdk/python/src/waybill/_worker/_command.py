@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import http.server
+import math
 import os
 import signal
 import socket
@@ -14,6 +15,7 @@ from typing import Any
 
 from waybill._client._client import connect_sync
 from waybill._client._core import Core
+from waybill._wire import _typed
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._errors import WaybillError, invalid
 from waybill._worker import _groups, _telemetry
@@ -87,17 +89,23 @@ class _Health:
                 server.shutdown()
 
 
-def _number(convert: Callable[[str], float], minimum: float, maximum: float) -> Callable[[str], float]:
+def _number(
+    parser: Callable[[str], float], minimum: float = 0, maximum: float = math.inf, limits: str = ""
+) -> Callable[[str], float]:
     def number(text: str) -> float:
-        if not minimum <= (value := convert(text)) <= maximum:
-            raise argparse.ArgumentTypeError(f"{text} is not from {minimum} to {maximum}")
+        try:
+            value = parser(text)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(f"invalid value {text!r}: {error}") from None
+        if not minimum <= value <= maximum:
+            raise argparse.ArgumentTypeError(f"invalid value {text!r}: must be {limits}")
         return value
 
     return number
 
 
 def _address(text: str) -> tuple[str, int]:
-    host, colon, port = text.rpartition(":")
+    host, colon, port = text.strip().rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535:
         raise argparse.ArgumentTypeError(f"{text!r} is not HOST:PORT")
     return host.strip("[]"), int(port)
@@ -105,11 +113,11 @@ def _address(text: str) -> tuple[str, int]:
 
 def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="waybill-worker", description="Run the jobs and stages of a waybill.App.")
-    add, count = parser.add_argument, _number(int, 1, 10**9)
+    add = parser.add_argument
     add("app", metavar="MODULE:NAME", help="The application. NAME defaults to app.")
     add(
         "--concurrency",
-        type=_number(int, 1, 65536),
+        type=_number(_typed.integer, 1, 65536, "from 1 to 65536"),
         metavar="N",
         help="Number of handler processes, and the most for each set-up hook; default one per CPU. "
         "With --in-process, the most runs of all handlers together; default 10, or the highest that a handler sets.",
@@ -121,16 +129,31 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     add(
         "--kill-after",
-        type=_number(float, 0, _MAX_KILL_AFTER),
-        metavar="SECONDS",
-        help="Kill a handler this long after its timeout or cancellation. Default 2, at most 4.",
+        type=_number(_typed.seconds, 0, _MAX_KILL_AFTER, f"at most {_MAX_KILL_AFTER}s"),
+        metavar="DURATION",
+        help="Kill a handler this long after its timeout or cancellation. Default 2s, at most 4s.",
     )
-    add("--max-runs", type=count, metavar="N", help="Replace a handler process after this many runs.")
-    add("--max-memory", type=count, metavar="MIB", help="Replace a handler process whose memory exceeds this size.")
-    add("--drain-timeout", type=float, metavar="SECONDS", help="Wait this long for handlers at shutdown. Default 25.")
+    add(
+        "--max-runs",
+        type=_number(_typed.integer, 1, limits="at least 1"),
+        metavar="N",
+        help="Replace a handler process after this many runs.",
+    )
+    add(
+        "--max-memory",
+        type=_number(lambda text: _typed.size(text, "MiB"), 1 << 20, limits="at least 1MiB"),
+        metavar="SIZE",
+        help="Replace a handler process whose memory exceeds this size, such as 2GiB. A plain number is MiB.",
+    )
+    add(
+        "--drain-timeout",
+        type=_number(_typed.seconds),
+        metavar="DURATION",
+        help="Wait this long for handlers at shutdown, such as 2m. A plain number is seconds. Default 25s.",
+    )
     add(
         "--only",
-        type=lambda names: names.split(","),
+        type=lambda names: [name.strip() for name in names.split(",")],
         action="extend",
         default=[],
         metavar="NAME,...",
@@ -161,7 +184,7 @@ def _run(flags: argparse.Namespace) -> None:
             from waybill._worker._pool import Limits, Pool  # needs a POSIX system
 
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
-            limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
+            limits = Limits(kill_after, flags.max_runs or 0, flags.max_memory or 0)
             on_span = _telemetry.export(app)
             for members, size in _groups.partition(handlers, concurrency):
                 labels, has_hook = [handler._label for handler in members], members[0]._hook is not None
