@@ -11,26 +11,31 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self, Unpack
 
-from waybill._application import _app, _setup
+from waybill._application import _app, _background, _setup
 from waybill._application._app import App
 from waybill._application._blobs import Blobs
-from waybill._application._declared import Declared
+from waybill._application._declared import Declared, Owner
 from waybill._application._results import Results
 from waybill._application._setup import override_setup
 from waybill._application._stage import StageHandler
+from waybill._client import _execution
 from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
+from waybill._client._execution import ExecutionCounts, ExecutionStatus
+from waybill._client._recording import RECORDER
+from waybill._client._transaction import new_message_id
 from waybill._wire import _typed
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Message, PublishOptions, Queue, Signal
+from waybill._wire._message import Confirmation, Job, Message, PublishOptions, Queue, Signal, Topic
 from waybill._worker import _groups, _logging
 
-__all__ = ["Mesh", "Recording", "call", "call_async", "override_setup"]
+__all__ = ["Mesh", "Recorded", "RecordedStart", "Recording", "call", "call_async", "override_setup"]
 
 
 _START_TIMEOUT = 120
@@ -104,8 +109,33 @@ def _disconnect_apps() -> None:
 
 
 @dataclasses.dataclass
+class Recorded:
+    """A message or a signal that a handler has sent."""
+
+    name: str
+    """The name of the job, stage, topic or signal. It includes the application's name if that is another one."""
+    value: Any
+    """The decoded arguments, the signal's value, or the bytes of a message for which no `App` declares a handler."""
+    execution: str = ""
+    """The run of a signal, or of a message from `StageHandler.enqueue`."""
+    options: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """The options that were set, such as `delay`."""
+
+
+@dataclasses.dataclass
+class RecordedStart:
+    """A run that a handler has started."""
+
+    execution: str
+    inputs: list[Recorded]
+    final: Recorded | None = None
+    options: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """The `RunOptions` that were set, except `execution`."""
+
+
+@dataclasses.dataclass
 class Recording[R]:
-    """What a handler has done."""
+    """What a handler has done, in order."""
 
     result: R
     emitted: list[tuple[Any, ...]]
@@ -113,10 +143,72 @@ class Recording[R]:
     The message of an `after` block has a third element, which lists the follow-ups of the block in the same way.
     For a message that waits for a signal, the third element is the tuple `(name, timeout)`."""
     progress: list[Any]
+    enqueued: list[Recorded] = dataclasses.field(default_factory=list)
+    """The messages for jobs and stages."""
+    started: list[RecordedStart] = dataclasses.field(default_factory=list)
+    signals: list[Recorded] = dataclasses.field(default_factory=list)
+    published: list[Recorded] = dataclasses.field(default_factory=list)
+    """The messages for topics."""
+
+
+class _Recorder:
+    """Adds what a handler would send to a recording, and replies in place of the mesh."""
+
+    def __init__(self, app: Owner) -> None:
+        self.recording: Recording[Any] = Recording(None, [], [])
+        self._app = app
+
+    def publish(self, message: Message) -> Confirmation:
+        recorded, to = self._describe(message), message.to
+        recorded.execution = to._shard_key if isinstance(to, Queue) else ""
+        (self.recording.published if isinstance(to, Topic) else self.recording.enqueued).append(recorded)
+        return Confirmation(new_message_id(), duplicate=False, listeners=0, broker="", durability="none")
+
+    def signal(self, execution: str, request: Mapping[str, object]) -> ExecutionStatus:
+        fields = json.loads(json.dumps(request))
+        self.recording.signals.append(Recorded(fields.pop("name"), fields.pop("value"), execution, fields))
+        status = {"execution": execution, "state": "running", "finished": False}
+        counts = {field.name: 0 for field in dataclasses.fields(ExecutionCounts)}
+        return _execution._decode({**counts, **status, "started_at": datetime.now(UTC).isoformat()})
+
+    def start(
+        self, execution: str, inputs: Sequence[Message], final: Message | None, options: Mapping[str, object]
+    ) -> None:
+        messages, last = [self._describe(message) for message in inputs], self._describe(final) if final else None
+        self.recording.started.append(RecordedStart(execution, messages, last, _set({**options, "execution": None})))
+
+    def _describe(self, message: Message) -> Recorded:
+        to, value = message.to, message.data
+        name = to._function or to.name.rpartition("/")[2]
+        kind = {Job: "job", Queue: "stage"}.get(type(to))
+        for app in self._app, *_app.APPS:
+            key = f"{kind} {name.removeprefix(f'{app.name}.')}"
+            if (handler := (app._handlers | app._external).get(key)) and handler._full_name == name:
+                name, value = handler.name if app.name == self._app.name else name, handler._decode(message.data)
+                break
+        return Recorded(name, value, options=_set(message._options))
+
+
+def _set(options: Mapping[str, object]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if value is not None}
+
+
+@contextlib.contextmanager
+def _record(app: Owner) -> Iterator[Recording[Any]]:
+    _background.install()  # passes the recorder on to threads
+    recorder = _Recorder(app)
+    with RECORDER.set(recorder):
+        yield recorder.recording
 
 
 class _RecordingDelivery(Delivery):
-    def __init__(self, handler: Declared[..., Any, Any], args: tuple[object, ...], kwargs: dict[str, Any]) -> None:
+    def __init__(
+        self,
+        recording: Recording[Any],
+        handler: Declared[..., Any, Any],
+        args: tuple[object, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
         self.results: Results[Any] | None = None
         if name := handler._types().results_parameter:
             args, kwargs = (), handler._signature.bind_partial(*args, **kwargs).arguments
@@ -124,7 +216,7 @@ class _RecordingDelivery(Delivery):
             if not isinstance(self.results, Results):
                 raise invalid(f"invalid argument {name} for the {handler._key}: pass waybill.Results([...])")
         super().__init__(handler._encode(args, kwargs))
-        self.recording: Recording[Any] = Recording(None, [], [])
+        self.recording = recording
         self._block = contextvars.ContextVar("waybill.block", default=self.recording.emitted)
         self._handler = handler
         self._on_progress = lambda value: self.recording.progress.append(json.loads(value))
@@ -164,23 +256,29 @@ class _RecordingDelivery(Delivery):
 def call[**P, R](handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Run a job or stage once without a mesh, through its codec and middleware. Its exception passes through.
 
+    What the handler and its threads and tasks enqueue, start, signal or publish is validated and recorded instead of
+    being sent. Any other request, such as `Handle.result`, raises UNSUPPORTED. The methods that end in `_tx` use their
+    transaction as usual.
+
     A stage runs in the execution `test`. An `async def` handler gets a new event loop. A `def` set-up hook runs once
     per process, and an `async def` one again once its event loop has closed. `override_setup` replaces either.
     Pass `waybill.Results([...])` for such a parameter. The blob store is not used.
     """
     if handler._is_async:
         return asyncio.run(call_async(handler, *args, **kwargs))
-    if pending := _setup.begin(handler._hook):
-        asyncio.run(pending)
-    delivery = _RecordingDelivery(handler, args, kwargs)
-    return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))
+    with _record(handler._app) as recording:
+        if pending := _setup.begin(handler._hook):
+            asyncio.run(pending)
+        delivery = _RecordingDelivery(recording, handler, args, kwargs)
+        return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))
 
 
 async def call_async[**P, R](handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Like `call`, but an `async def` handler runs on the current event loop."""
-    if pending := _setup.begin(handler._hook):
-        await pending
-    delivery = _RecordingDelivery(handler, args, kwargs)
-    if handler._is_async:
-        return delivery.finish(await handler._run_async(delivery, _NO_BLOBS, delivery.results))
-    return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))
+    with _record(handler._app) as recording:
+        if pending := _setup.begin(handler._hook):
+            await pending
+        delivery = _RecordingDelivery(recording, handler, args, kwargs)
+        if handler._is_async:
+            return delivery.finish(await handler._run_async(delivery, _NO_BLOBS, delivery.results))
+        return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))

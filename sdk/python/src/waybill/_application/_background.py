@@ -15,6 +15,7 @@ from typing import Any
 from opentelemetry import context
 
 from waybill._client import _strays
+from waybill._client._recording import RECORDER
 from waybill._wire._concurrency import HANDLER_DAEMON
 from waybill._wire._errors import WaybillError
 
@@ -109,17 +110,19 @@ def _owner(skipped: frozenset[str]) -> Background | None:
     return run if package == run._package or not is_library else None
 
 
-def _inherit(function: Callable[..., Any], owner: Background | None, is_daemon: bool = False) -> Callable[..., Any]:
-    """Give a function on another thread this SDK's context variables. Others may be unsafe to share."""
-    values = [item for item in contextvars.copy_context().items() if item[0].name.startswith("waybill.")]
-    if not values:
-        return function
-    if owner and is_daemon:
-        values.append((_IS_DAEMON, True))
+def _own_variables() -> dict[contextvars.ContextVar[Any], object]:
+    """Return this SDK's context variables. Others may be unsafe to share with another thread."""
+    return {key: value for key, value in contextvars.copy_context().items() if key.name.startswith("waybill.")}
+
+
+def _inherit(
+    function: Callable[..., Any], owner: Background | None, values: dict[contextvars.ContextVar[Any], object]
+) -> Callable[..., Any]:
+    """Give a function on another thread some context variables."""
     trace = context.get_current() if owner else None
 
     def run(*args: Any, **kwargs: Any) -> Any:
-        entered = [variable.set(value) for variable, value in values]
+        entered = [variable.set(value) for variable, value in values.items()]
         attached = context.attach(trace) if trace else None
         try:
             return function(*args, **kwargs)
@@ -130,7 +133,7 @@ def _inherit(function: Callable[..., Any], owner: Background | None, is_daemon: 
         finally:
             if attached:
                 context.detach(attached)
-            for token in reversed(entered):
+            for token in entered:
                 token.var.reset(token)
 
     return run
@@ -143,8 +146,8 @@ def _track_start(kind: Any) -> None:
     def start(self: Any) -> None:
         owner = _owner(_CALLERS_OF_START)
         is_daemon = _IS_DAEMON.get() or (bool(self.daemon) and self.daemon is not HANDLER_DAEMON)
-        if kind is threading.Thread and (run := _inherit(self.run, owner, is_daemon)) != self.run:
-            self.run = run
+        if kind is threading.Thread and (values := _own_variables()):
+            self.run = _inherit(self.run, owner, {**values, _IS_DAEMON: is_daemon} if owner else values)
         original(self)
         if owner:
             owner._add(self, lambda: getattr(self, "_closed", False) is True or not self.is_alive(), is_daemon)
@@ -159,7 +162,8 @@ def _track_submit(kind: Any) -> None:
     def submit(self: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         owner = _owner(_CALLERS_OF_SUBMIT)
         if kind is concurrent.futures.ThreadPoolExecutor and type(self).__name__ != "InterpreterPoolExecutor":
-            function = _inherit(function, owner)
+            # The pool's thread has the variables of the caller whose work has started it.
+            function = _inherit(function, owner, {_IS_DAEMON: False, RECORDER: None, **_own_variables()})
         future = original(self, function, *args, **kwargs)
         if owner:
             owner._add_future(future)

@@ -17,7 +17,7 @@ from waybill._client._run import Run, RunOptions, Start, new_id
 from waybill._client._transaction import Executor
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
-from waybill._wire._errors import invalid
+from waybill._wire._errors import Duration, invalid
 from waybill._wire._message import Message, PublishOptions, Queue, Signal
 
 _START_OPTIONS = RunOptions.__optional_keys__ | {"final"}
@@ -91,19 +91,22 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
 
     @overload
     def on[A, **Q](
-        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], signal: str, *, timeout: Duration | None = None
     ) -> WaitingStage[Concatenate[A, Q]]: ...
     @overload
     def on[A, B, **Q](
-        self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+        self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
+        signal: str,
+        *,
+        timeout: Duration | None = None,
     ) -> WaitingStage[Concatenate[A, B, Q]]: ...
     @overload
     def on[**Q](
-        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], signal: str, *, timeout: Duration | None = None
     ) -> WaitingStage[Q]: ...
     @overload
-    def on(self, signal: str, *, timeout: float | None = None) -> WaitingStage[P]: ...
-    def on(self, signal: str, *, timeout: float | None = None) -> WaitingStage[...]:
+    def on(self, signal: str, *, timeout: Duration | None = None) -> WaitingStage[P]: ...
+    def on(self, signal: str, *, timeout: Duration | None = None) -> WaitingStage[...]:
         """Return this stage with an `emit` whose message is held until the run has a signal. See `Run.signal`.
 
         The stage's `Results` parameter receives the signal's value as its only result. After `timeout` seconds (at most

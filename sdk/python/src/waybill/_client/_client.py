@@ -14,6 +14,7 @@ from waybill._client._handle import Handle, read_bytes
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, offload
 from waybill._client._publisher import Batch, Outgoing
 from waybill._client._receipt import BatchError, Receipt
+from waybill._client._recording import RECORDER
 from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import log, run_inline
@@ -129,12 +130,18 @@ class Client:
 
     async def _declare(self, to: Destination, *, again: bool = False) -> None:
         """Create the queue of an application's job, by default only once."""
+        if RECORDER.get():
+            return
         core, declaration = await self._open(), to._declaration
         if declaration and (again or declaration.queue not in core.declarer.declared):
             await self._waiter.result(core.submit(lambda: core.declarer.declare(declaration)))
 
     async def _publish(self, items: list[Outgoing], timeout: Duration | None) -> None:
         seconds = None if timeout is None else check_seconds("timeout", timeout)
+        if recorder := RECORDER.get():
+            for item in items:
+                item.result = recorder.publish(item.message)
+            return
         core = await self._connector.open(self._waiter)
         for item in items:
             item.span = core.tracing.start_publish(item)
@@ -169,8 +176,7 @@ class Client:
 
         In addition to the errors of `publish`, it raises NOT_FOUND if the named queue is not defined.
         """
-        core = await self._open()
-        return await self.publish(Job(queue, core.namespace, function), data, timeout=timeout, **options)
+        return await self.publish(Job(queue, self._connector.namespace, function), data, timeout=timeout, **options)
 
     async def define(self, queue: str, *, reset: Collection[str] = (), **options: Unpack[QueueOptions]) -> bool:
         """Set options of a queue, restore the defaults of those in `reset`, and report whether any has changed.
@@ -310,6 +316,8 @@ class Client:
         out, or the execution has ended for good. Raises NOT_FOUND for an unknown execution.
         """
         body = _execution.encode_signal(name, value)
+        if recorder := RECORDER.get():
+            return recorder.signal(_names.EXECUTION.check(execution), body)
         return await self._request_execution("signal", execution, {**body, "actor": (await self._open()).name})
 
     async def cancel_execution(self, execution: str) -> ExecutionStatus:

@@ -19,6 +19,7 @@ from waybill._client._declarer import Declarer
 from waybill._client._executor import Executor
 from waybill._client._interruption import Detector
 from waybill._client._publisher import Batch, Publisher
+from waybill._client._recording import RECORDER
 from waybill._client._session import Session
 from waybill._client._tracing import Tracing
 from waybill._client._tracker import Tracker
@@ -27,10 +28,11 @@ from waybill._wire._auth import Auth, Login
 from waybill._wire._concurrency import Flag, LoopThread, Mailbox, cancel, log, wake
 from waybill._wire._connection import Connection
 from waybill._wire._dialer import Dialer
-from waybill._wire._errors import WaybillError, closed, invalid, milliseconds
+from waybill._wire._errors import Code, WaybillError, closed, invalid, milliseconds
 from waybill._wire._nats import parse_urls
 
 _JOIN_TIMEOUT = 5
+_DEFAULT_NAMESPACE = "default"
 
 
 class Core:
@@ -43,7 +45,7 @@ class Core:
         self._publisher_name = _options.text("name", options["name"]) if "name" in options else None
         name = self._publisher_name or f"{socket.gethostname()}/{Path(sys.argv[0]).name or 'python'}"
         self.name = name
-        self.namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
+        self.namespace = _names.NAMESPACE.check(options.get("namespace", _DEFAULT_NAMESPACE))
         drain_timeout = milliseconds("drain_timeout", options.get("drain_timeout", 25), minimum=0) / 1000
         liveness = options.get("liveness_timeout")
         liveness_ms = 0 if liveness is None else milliseconds("liveness_timeout", liveness, minimum=15)
@@ -159,6 +161,9 @@ class Connector:
 
     async def open(self, waiter: Waiter) -> Core:
         """Return the core of this process. After an error of `connect`, the next call connects again."""
+        if RECORDER.get():
+            text = "waybill.testing.call has no mesh, and records only what a handler sends: use waybill.testing.Mesh"
+            raise WaybillError(Code.UNSUPPORTED, text)
         pid = os.getpid()
         core = self._cores.get(pid)
         if core and core.is_open:
@@ -172,6 +177,10 @@ class Connector:
                 core = self._cores[pid] = contextvars.Context().run(Core, *self._settings())
         await waiter.result(core.opened)
         return core
+
+    @functools.cached_property
+    def namespace(self) -> str:
+        return self._settings()[1].get("namespace", _DEFAULT_NAMESPACE)
 
     def detach(self) -> Core | None:
         """Remove and return the core of this process, so that the next use connects again."""

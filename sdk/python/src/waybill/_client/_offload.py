@@ -4,6 +4,7 @@ import copy
 from collections.abc import Iterable
 
 from waybill._client._core import Waiter
+from waybill._client._recording import RECORDER
 from waybill._wire._message import Message
 
 MAX_INLINE_BYTES = 64 << 10
@@ -19,7 +20,7 @@ def max_inline_after(used: int, limit: int) -> int:
 
 async def offload(message: Message, waiter: Waiter, limit: int = MAX_INLINE_BYTES) -> Message:
     """Return the message, or a copy with a reference to its stored payload. Raises UNAVAILABLE."""
-    if (store := message.to._offload) and len(message.data) > limit:
+    if (store := message.to._offload) and len(message.data) > limit and not RECORDER.get():
         message = copy.copy(message)
         message.data = await store(message.data, waiter)
     return message

@@ -10,11 +10,12 @@ from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._execution import ExecutionStatus, RunEnd
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
+from waybill._client._recording import RECORDER
 from waybill._client._transaction import Executor, insert_start, new_message_id
 from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import run_inline
-from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._errors import Code, Duration, WaybillError, invalid
 from waybill._wire._message import Message
 
 _MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID in 64 characters
@@ -33,13 +34,13 @@ class RunOptions(TypedDict, total=False):
     execution: str | None
     """The run's id. The default is `APP-UUID`, or only the UUID if the name has over 27 characters. Repeating an equal
     start with the same id returns the same run, and a different start raises CONFLICT."""
-    deadline: float | None
+    deadline: Duration | None
     """The seconds after which the run is cancelled if it is still running. The default is no limit."""
     on_end: EndHandler | None
     """A job whose only parameter is a `RunEnd`. It is stored once each time the run succeeds, fails or is cancelled."""
-    resumable: float | None
+    resumable: Duration | None
     """The seconds for which a redrive or a skip can resume the run after each failure. The default is seven days."""
-    retention: float | None
+    retention: Duration | None
     """The seconds for which the id, input and result are kept after the end. The default is 86,400."""
 
 
@@ -103,7 +104,7 @@ class Run[T]:
     def __repr__(self) -> str:
         return f"<Run {self.id}>"
 
-    def result(self, timeout: float | None = None) -> T:
+    def result(self, timeout: Duration | None = None) -> T:
         """Wait for the end, and return the result of the final stage or, without one, of the only input.
 
         It outlasts outages of the mesh. Raises `RunFailed`, `RunCancelled`, or TIMEOUT after `timeout` seconds
@@ -112,15 +113,15 @@ class Run[T]:
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
-    async def result_async(self, timeout: float | None = None) -> T:
+    async def result_async(self, timeout: Duration | None = None) -> T:
         """The awaitable form of `result`."""
         return await self._result(Waiter(), timeout)
 
-    def wait(self, timeout: float | None = None) -> ExecutionStatus:
+    def wait(self, timeout: Duration | None = None) -> ExecutionStatus:
         """Like `result`, but return the status. A failure or cancellation does not raise."""
         return run_inline(self._wait(BlockingWaiter(), timeout))
 
-    async def wait_async(self, timeout: float | None = None) -> ExecutionStatus:
+    async def wait_async(self, timeout: Duration | None = None) -> ExecutionStatus:
         """The awaitable form of `wait`."""
         return await self._wait(Waiter(), timeout)
 
@@ -191,11 +192,11 @@ class Run[T]:
     async def _request(self, waiter: Waiter, verb: str, body: object) -> ExecutionStatus:
         return await Client(self._connector, waiter)._request_execution(verb, self.id, body)
 
-    async def _wait(self, waiter: Waiter, timeout: float | None, **fields: bool) -> ExecutionStatus:
+    async def _wait(self, waiter: Waiter, timeout: Duration | None, **fields: bool) -> ExecutionStatus:
         wait, core = Wait("execution", self.id, timeout), await self._connector.open(waiter)
         return await waiter.result(core.submit(lambda: _execution.wait(core.connection, wait, **fields)))
 
-    async def _result(self, waiter: Waiter, timeout: float | None) -> T:
+    async def _result(self, waiter: Waiter, timeout: Duration | None) -> T:
         status = await self._wait(waiter, timeout, result=True)
         cause = f": {status.cause}" if status.cause else ""
         if status.state == "failed":
@@ -220,6 +221,9 @@ class Start[T]:
 
     async def send(self, waiter: Waiter) -> Run[T]:
         body, client = _encode_options(self.options), Client(self.run._connector, waiter)
+        if recorder := RECORDER.get():
+            recorder.start(self.run.id, self.inputs, self.final, self.options)
+            return self.run
         await self._offload(waiter)
         messages = [*self.inputs, self.final] if self.final else self.inputs
         span, trace = None, _tracing.propagate({})

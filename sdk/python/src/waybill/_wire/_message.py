@@ -148,13 +148,14 @@ def handle_of(to: Destination, message_id: str) -> str:
 class Message:
     """A message for `publish_many` or `close_execution`. Text is encoded as UTF-8. Raises if an option is invalid."""
 
-    __slots__ = ("_headers", "data", "to")
+    __slots__ = ("_headers", "_options", "data", "to")
 
     def __init__(self, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         if not isinstance(to, Destination):
             raise invalid(f"invalid destination {to!r:.80}: use waybill.Queue, waybill.Topic or waybill.Job")
         self.to = to
         self.data = payload(data)
+        self._options = options
         self._headers = _encode_options(to, options) if options else {}
         if to._function:
             self._headers["Waybill-Function"] = to._function
