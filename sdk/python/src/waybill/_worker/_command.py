@@ -1,6 +1,7 @@
 """The worker command, `waybill-worker MODULE:NAME` or `python -m waybill worker MODULE:NAME`."""
 
 import argparse
+import atexit
 import contextlib
 import http.server
 import math
@@ -18,7 +19,7 @@ from waybill._client._core import Core
 from waybill._wire import _typed
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._errors import WaybillError, invalid
-from waybill._worker import _groups, _telemetry
+from waybill._worker import _files, _groups, _telemetry
 from waybill._worker._child import Target, load
 
 _HEALTH_TIMEOUT = 5
@@ -228,6 +229,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a worker until SIGINT or SIGTERM. Returns the exit code."""
     flags = _parse(arguments)
     sys.path.insert(0, str(Path.cwd()))
+    atexit.register(_files.close_all)  # runs after the application's exit handlers
     try:
         _run(flags)
     except WaybillError as error:

@@ -1,6 +1,7 @@
-"""Closes the files of a handler process, as the interpreter would at an ordinary exit.
+"""Closes the application's files when a process that has run handlers ends.
 
-Such an exit would first wait for the application's threads, and for a handler that ignores its cancellation.
+A handler process is killed, because an ordinary exit would wait for the application's threads. Even an ordinary exit
+finalizes files in any order, which can discard a buffer.
 """
 
 import contextlib
