@@ -48,11 +48,12 @@ class EndingsTest(unittest.TestCase):
             {"Waybill-After": "1"},
             {
                 "Waybill-Signal": "approval",
+                "X-Waybill-Signal-Mode": "take",
                 "Waybill-Signal-Timeout-Ms": "1500",
                 "Waybill-Join": "1",
                 "Waybill-After": "2",
             },
-            {"Waybill-Signal": "other", "Waybill-After": "3"},
+            {"Waybill-Signal": "other", "X-Waybill-Signal-Mode": "take", "Waybill-After": "3"},
         ]
         want = b"".join(encode_follow_up("a.answer", h, b'{"n":%d}' % n) for n, h in enumerate(headers, 1))
         self.assertEqual(follow_ups.end().follow_ups, VERSION + want)

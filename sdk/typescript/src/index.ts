@@ -74,6 +74,7 @@ export type {
   PublishOptions,
   QueueOptions,
   RequestOptions,
+  SignalOptions,
   StopOptions,
   SubscriptionOptions,
   WorkOptions,

@@ -126,14 +126,18 @@ function addressesOf(child: ChildProcess, program: string): Promise<{ nats: stri
 
 /**
  * Returns results for a unit test. Pass the values by the names of their stages, as in `{ count: [3, 2] }`. The value of
- * a signal belongs to the stage that waits for it.
+ * a signal belongs to the stage that waits for it, and the option `signal` is its name.
  */
-export function resultsOf<T>(values: Readonly<Record<string, readonly T[]>>, { skipped = 0 } = {}): Results<T> {
+export function resultsOf<T>(
+  values: Readonly<Record<string, readonly T[]>>,
+  { skipped = 0, signal }: { skipped?: number; signal?: string } = {},
+): Results<T> {
   is.record(values, "values");
   const page = Object.entries(values).flatMap(([stage, all]) => all.map((value) => ({ stage, read: () => value })));
-  return new Results(page.length, skipped, async function* () {
+  const read = async function* () {
     yield page;
-  });
+  };
+  return new Results(page.length, skipped, read, signal);
 }
 
 export interface RunHandlerOptions {

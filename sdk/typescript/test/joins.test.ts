@@ -121,6 +121,7 @@ test("a message that waits for a signal is a join without members", async () => 
   assert.deepEqual((await deliver(stage)).followUps?.match(/Waybill-(After|Join|Signal)[\w-]*.\w+/g), [
     "Waybill-After\x011",
     "Waybill-Signal\x08approval",
+    "Waybill-Signal-Mode\x04take",
     "Waybill-Signal-Timeout-Ms\x015",
     "Waybill-Join\x011",
     "Waybill-After\x012",

@@ -1,7 +1,7 @@
 // The pipeline of runs.mesh.ts.
 
 import { z } from "zod";
-import { createApp, RejectError } from "../src/index.js";
+import { createApp, RejectError, type Stage } from "../src/index.js";
 
 export const app = createApp("runs");
 
@@ -61,4 +61,17 @@ export const done = app.stage("done", { schema: z.object({}) }, () => "done");
 export const save = app.stage("save", { schema }, ({ n }, { after, emit }) => {
   if (n) after(done, {}, () => emit(save, { n: 0 }));
   return new Response();
+});
+
+/** Collects the values of the signals `message` until the signal `bye`. */
+export const chat: Stage<{ history: string[] }, unknown> = app.stage(
+  "chat",
+  { schema: z.object({ history: z.array(z.string()) }), results: true },
+  async ({ history }, { results, emitOn }) => {
+    if (results.signal === "bye") return history.join(" ");
+    return emitOn(["message", "bye"], chat, { history: [...history, ...(await results.toArray()).map(String)] });
+  },
+);
+export const openChat = app.stage("open-chat", { schema: z.object({}) }, (_, { emitOn }) => {
+  emitOn(["message", "bye"], chat, { history: [] });
 });

@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 import { z } from "zod";
 import { createApp, RejectError, type Run, RunEnd, RunError } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { app, done, first, leaf, length, report, review, ring, save, sum, text, tree } from "./runs-app.js";
+import { app, done, first, leaf, length, openChat, report, review, ring, save, sum, text, tree } from "./runs-app.js";
 import { temporaryPath, until, workerStarter } from "./worker-process.js";
 
 const limit = { timeoutMs: 60_000 };
@@ -119,7 +119,20 @@ test("runs in handler processes", async (t) => {
     assert.deepEqual(await run.result(limit), { values: ["report true"], skipped: 0 });
   });
 
-  await t.test("a wait that times out has no result, and refuses its signal", async () => {
+  await t.test("a chat takes one turn per message", async () => {
+    const run = await openChat.start({}, { final: report });
+    const duplicates = [];
+    for (const id of ["1", "1", "2"]) duplicates.push((await run.signal("message", "hi", { id })).duplicate);
+    assert.deepEqual(duplicates, [false, true, false]);
+    await assert.rejects(run.signal("message", "other", { id: "2", replace: true }), { code: "CONFLICT" });
+    await assert.rejects(run.signal("message", "hi", { id: "" }), { code: "INVALID_ARGS" });
+    await run.signal("mesage");
+    await run.signal("bye");
+    assert.deepEqual(await run.result(limit), { values: ["chat hi hi"], skipped: 0 });
+    assert.deepEqual((await run.status()).untakenSignals, { mesage: 1 });
+  });
+
+  await t.test("a wait that times out has no result, and the ended run refuses its signal", async () => {
     const run = await review.start({ n: 1 }, { final: first });
     assert.deepEqual(await run.result(limit), { values: [], skipped: 0 });
     await assert.rejects(run.signal("approval"), { code: "CONFLICT" });

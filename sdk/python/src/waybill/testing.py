@@ -141,7 +141,8 @@ class Recording[R]:
     emitted: list[tuple[Any, ...]]
     """The stage's name and the decoded arguments of each follow-up, or the route and the bytes if it is not a stage.
     The message of an `after` block has a third element, which lists the follow-ups of the block in the same way.
-    For a message that waits for a signal, the third element is the tuple `(name, timeout)`."""
+    For a message that waits for a signal, the third element is the tuple `(name, timeout)`, followed by True
+    if it peeks."""
     progress: list[Any]
     enqueued: list[Recorded] = dataclasses.field(default_factory=list)
     """The messages for jobs and stages."""
@@ -237,7 +238,7 @@ class _RecordingDelivery(Delivery):
             yield
         finally:
             self._block.reset(entered)
-        self._block.get().append((*held, tuple(signal) if signal else members))
+        self._block.get().append((*held, signal[: 3 if signal.peek else 2] if signal else members))
 
     def _describe(self, route: str, data: bytes | str, options: PublishOptions) -> tuple[str, Any]:
         if not self.route:

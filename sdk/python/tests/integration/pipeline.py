@@ -54,3 +54,21 @@ async def answer(padding: str, approval: waybill.Results[int]) -> int:
 @app.job(group_field="tenant", result_ttl=600)
 async def echo(text: str, tenant: str) -> tuple[str, str]:
     return text, waybill.current_delivery().group
+
+
+@app.stage()
+def open_chat() -> None:
+    chat.on(["message", "bye"]).emit([])
+
+
+@app.stage()
+def chat(history: list[str], message: waybill.Results[str]) -> str | None:
+    if message.signal == "bye":
+        return " ".join(history)
+    chat.on(["message", "bye"]).emit([*history, *message])
+    return None
+
+
+@app.stage()
+def transcript(chats: waybill.Results[str]) -> list[str]:
+    return list(chats)

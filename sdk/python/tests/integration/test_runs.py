@@ -1,6 +1,7 @@
 """Runs, joins, signals, once keys and blobs on a real mesh."""
 
 import asyncio
+import contextlib
 import contextvars
 import gc
 import pickle
@@ -68,7 +69,7 @@ def ends(p):
     return SimpleNamespace(job=finished, next=lambda: received.get(timeout=TIMEOUT))
 
 
-def test_signal_is_kept_if_early_and_refused_after_timeout(p, waybill_mesh):
+def test_signal_is_kept_if_early_and_refused_after_the_end(p, waybill_mesh):
     early, late = (p.ask.using(final=p.add).start(timeout) for timeout in (None, 0.05))
     early.signal("approval", 3)
     p.app.client.signal_execution(early.id, "approval", 3)
@@ -77,6 +78,27 @@ def test_signal_is_kept_if_early_and_refused_after_timeout(p, waybill_mesh):
     waybill_mesh.serve(p.app)
     assert (early.result(TIMEOUT), late.result(TIMEOUT)) == (3, 0)
     pytest.raises(waybill.WaybillError, late.signal, "approval", 3).match("CONFLICT")
+
+
+def test_chat_takes_one_turn_per_message_and_accepts_a_correction(p, ends, waybill_mesh):
+    run = p.open_chat.using(final=p.transcript, on_end=ends.job).start()
+    sent = [
+        run.signal("message", value, id=id).duplicate for id, value in [("1", "a"), ("1", "a"), ("2", 7), ("3", "a")]
+    ]
+    assert sent == [False, True, False, False]
+    run.signal("bye")
+    assert run.signal("mesage").untaken_signals == {"message": 3, "bye": 1, "mesage": 1}
+    pytest.raises(waybill.WaybillError, run.signal, "message", id=7).match("invalid id")
+    pytest.raises(waybill.WaybillError, p.chat.on, ["a", "a"]).match("each once")
+    waybill_mesh.serve(p.app)
+
+    def correct():  # the stage hands back the number
+        with contextlib.suppress(waybill.WaybillError):
+            return run.signal("message", "b", id="2", replace=True)
+
+    until(correct)
+    assert run.result(TIMEOUT) == ["a b a"]
+    assert (ends.next().untaken_signals, run.status().untaken_signals) == (1, {"mesage": 1})
 
 
 def test_end_job_receives_each_outcome(p, ends, waybill_mesh):

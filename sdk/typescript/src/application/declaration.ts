@@ -110,12 +110,13 @@ export interface StageContext<S = unknown, T = Results | undefined> extends JobC
     options?: HeldOptions,
   ) => V;
   /**
-   * Emits a message that is held, without using a worker, until `Run.signal` sends the named signal or `timeoutMs` has
-   * passed. The signal may arrive first. The stage reads its value as the only result, and has none after a timeout.
-   * A name has 1 to 128 printable ASCII characters without spaces.
+   * Emits a message that is held, without using a worker, until it can take a signal from `Run.signal` or `timeoutMs`
+   * has passed. It takes the oldest signal with that name, or with one of up to 16 names, and no other wait gets that
+   * one. The signal may arrive first. The stage reads its value as the only result and its name in `results.signal`,
+   * and has neither after a timeout. A name has 1 to 128 printable ASCII characters without spaces.
    */
   readonly emitOn: <I>(
-    signalName: string,
+    signalName: string | readonly string[],
     stage: Stage<I, unknown>,
     input: NoInference<I>,
     options?: SignalWaitOptions,

@@ -23,6 +23,8 @@ export interface RunEnd {
    * ignore a number below the highest that you have recorded.
    */
   readonly sequence: number;
+  /** The number of signals that no wait has taken or read, if there are any. The run's status has their names. */
+  readonly untaken_signals?: number;
 }
 
 const isOptionalText = (value: unknown) => value === undefined || typeof value === "string";
@@ -32,6 +34,7 @@ const runEndChecks: Record<keyof RunEnd, (value: unknown) => boolean> = {
   reason: isOptionalText,
   cause: isOptionalText,
   sequence: Number.isSafeInteger,
+  untaken_signals: (value) => value === undefined || Number.isSafeInteger(value),
 };
 
 /** The schema of an `onEnd` job, as in `app.job("finished", { schema: RunEnd }, handler)`. It keeps unknown fields. */

@@ -78,13 +78,14 @@ export async function withResults(
     failure ??= error;
     throw error;
   };
-  const results = new Results(pages.count, pages.skipped, async function* () {
+  const read = async function* () {
     try {
       for await (const page of pages) yield page.map((result) => lazyResult(spec, delivery, result, fail));
     } catch (error) {
       fail(error);
     }
-  });
+  };
+  const results = new Results(pages.count, pages.skipped, read, pages.signal);
   return handler(results).finally(() => failure && fail(failure));
 }
 

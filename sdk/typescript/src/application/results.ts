@@ -34,10 +34,13 @@ export class Results<T = unknown> implements AsyncIterable<T> {
   readonly count: number;
   /** The number of failed items that were skipped, including those of inner joins. */
   readonly skipped: number;
+  /** The name of the signal that has released the message of `emitOn`. It is undefined after a timeout. */
+  readonly signal: string | undefined;
   readonly #pages: () => AsyncIterable<readonly LazyResult[]>;
 
   /** @internal */
-  constructor(count: number, skipped: number, pages: () => AsyncIterable<readonly LazyResult[]>) {
+  constructor(count: number, skipped: number, pages: () => AsyncIterable<readonly LazyResult[]>, signal?: string) {
+    this.signal = signal;
     this.count = count;
     this.skipped = skipped;
     this.#pages = pages;

@@ -1,6 +1,6 @@
 import { awaitFinished, requestExecution, sendSignal } from "../client/execution.js";
 import type { EndReason, ExecutionStatus } from "../client/execution-status.js";
-import { explicitLimit, type RequestOptions, rules } from "../client/options.js";
+import { explicitLimit, type RequestOptions, rules, type SignalOptions } from "../client/options.js";
 import { invalidArgs, WaybillError } from "../wire/errors.js";
 import { checkName } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
@@ -128,11 +128,11 @@ export class Run<R = unknown> {
   }
 
   /**
-   * Releases the messages that `emitOn` holds for this signal, now or later; see `Client.signalExecution`. The value is
+   * Sends a signal, which the run keeps until an `emitOn` takes it; see `Client.signalExecution`. The value is
    * JSON, whatever the app's codec, and never uses the blob store.
    */
-  async signal(name: string, value: unknown = true, options: RequestOptions = {}): Promise<ExecutionStatus> {
-    is.checkOptions("signal", options, rules.request);
+  async signal(name: string, value: unknown = true, options: SignalOptions = {}): Promise<ExecutionStatus> {
+    is.checkOptions("signal", options, rules.signal);
     const json = encodeSignal(name, value);
     const recording = recordingScope.getStore();
     if (recording) return recording.addSignal(this.id, name, structuredClone(value), options);

@@ -48,6 +48,7 @@ import {
   type QueueOptions,
   type RequestOptions,
   rules,
+  type SignalOptions,
   type StopOptions,
   subscriptionSpec,
   type WorkOptions,
@@ -317,19 +318,20 @@ export class Client {
   }
 
   /**
-   * Sends a signal, which releases the messages of an execution that wait for it now or later. The value is any JSON
-   * value of at most 16 KiB, except null. Repeating the call is harmless. The default timeout is 25 s.
+   * Sends a signal, which the execution keeps until a wait takes it. The value is any JSON value of at most 16 KiB,
+   * except null. A call with the name and id of an earlier one changes nothing, and its status has `duplicate`. The
+   * default timeout is 25 s.
    *
-   * @throws NOT_FOUND for an unknown execution. CONFLICT if the signal has another value, its wait has timed out, or the
-   * execution has ended for good.
+   * @throws NOT_FOUND for an unknown execution. CONFLICT if the signal has another value, if the execution has ended for
+   * good, or if a signal without an id was taken and another message waits for its name.
    */
   async signalExecution(
     execution: string,
     name: string,
     value: unknown = true,
-    options: RequestOptions = {},
+    options: SignalOptions = {},
   ): Promise<ExecutionStatus> {
-    checkOptions("signalExecution", options, rules.request);
+    checkOptions("signalExecution", options, rules.signal);
     const json = Buffer.from(encodeWith(this.#session.codec, "the signal's value", value)).toString();
     const link = { connection: this.#connection, name: this.#name };
     return sendSignal(link, checkName("execution", execution), name, json, options);

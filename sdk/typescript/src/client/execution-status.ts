@@ -140,6 +140,10 @@ export interface ExecutionStatus extends ExecutionCounts {
   readonly joins: readonly JoinStatus[];
   /** Up to 20 messages that wait for a signal. */
   readonly signals: readonly AwaitedSignal[];
+  /** The number of signals that no wait has taken or read, for up to 20 names. */
+  readonly untakenSignals: Readonly<Record<string, number>>;
+  /** True only in the reply to a signal that the execution already had. */
+  readonly duplicate: boolean;
   /** Up to 20 failed items, first those that are not skipped. */
   readonly failures: readonly FailedItem[];
   /** Up to 64 routes that have had a message, by name. */
@@ -197,6 +201,8 @@ interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "st
   result?: string;
   routes?: WireRoute[];
   joins?: WireItem<JoinStatus>[];
+  untaken_signals?: Record<string, number>;
+  duplicate?: boolean;
   signals?: { name: string; route: string; deadline?: string }[];
   failures?: (WireItem<FailedItem> & Pick<FailedItem, "kind">)[];
   partial_reason?: string;
@@ -282,6 +288,8 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     ...decodeCounts(wire),
     routes: Object.fromEntries((wire.routes ?? []).map((route) => [route.route, decodeRoute(route)])),
     joins: (wire.joins ?? []).map(decodeJoin),
+    untakenSignals: wire.untaken_signals ?? {},
+    duplicate: wire.duplicate ?? false,
     signals: (wire.signals ?? []).map(({ name, route, deadline }) => ({ name, route, deadline: decodeDate(deadline) })),
     failures: (wire.failures ?? []).map(decodeFailure),
     partialReason: wire.partial_reason,

@@ -1,3 +1,4 @@
+import { headers as newHeaders } from "@nats-io/transport-node";
 import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
@@ -6,7 +7,7 @@ import { queuePrefix } from "../wire/names.js";
 import { decodeReply, exchange, requestService } from "../wire/request.js";
 import { checkOptions, signalName } from "../wire/validate.js";
 import { decodeStatus, type ExecutionStatus } from "./execution-status.js";
-import type { CloseExecutionOptions, RequestOptions } from "./options.js";
+import type { CloseExecutionOptions, RequestOptions, SignalOptions } from "./options.js";
 import { WaitLog } from "./wait-log.js";
 
 const requestTimeoutMs = 25_000;
@@ -49,13 +50,15 @@ export async function sendSignal(
   execution: string,
   name: string,
   json: string,
-  { timeoutMs = requestTimeoutMs, signal }: RequestOptions,
+  { timeoutMs = requestTimeoutMs, signal, id, replace }: SignalOptions,
 ): Promise<ExecutionStatus> {
   signalName(name, "signal name");
-  const body = `{"name":${JSON.stringify(name)},"actor":${JSON.stringify(actor)},"value":${json}}`;
+  const body = `${JSON.stringify({ name, id, replace: replace || undefined, actor }).slice(0, -1)},"value":${json}}`;
+  const headers = newHeaders();
+  headers.set("X-Waybill-Request-Id", crypto.randomUUID());
   const [verb, action] = [`execution.signal.${execution}`, `signal execution ${execution}`];
   return decodeStatus(
-    await requestService(connection, verb, body, action, limitOf(timeoutMs, signal), { repeats: true }),
+    await requestService(connection, verb, body, action, limitOf(timeoutMs, signal), { repeats: true, headers }),
   );
 }
 

@@ -25,6 +25,17 @@ export interface RequestOptions extends AbortOptions {
   timeoutMs?: number | undefined;
 }
 
+/** The options with which a signal is sent. */
+export interface SignalOptions extends RequestOptions {
+  /** Distinguishes the signals of one name, such as the messages of a chat. At most 256 bytes. */
+  id?: string | undefined;
+  /**
+   * Corrects the value of the signal with this name and id, and runs its message again. That message must be a dead
+   * letter, or have been handed back.
+   */
+  replace?: boolean | undefined;
+}
+
 /** The messages with which an execution ends. The data and headers of each have at most 32 KiB. */
 export interface CloseExecutionOptions extends RequestOptions {
   /** The final stage: a message for a route of the execution. It runs when all others have succeeded or were skipped. */
@@ -228,6 +239,10 @@ const maxConcurrency = 65_536;
 
 const abort: is.Rules<AbortOptions> = { signal: is.signal };
 const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
+const signalId = is.rule(
+  "a string of 1 to 256 bytes in UTF-8",
+  (v) => typeof v === "string" && v !== "" && v.isWellFormed() && Buffer.byteLength(v) <= 256,
+);
 const publish: is.Rules<PublishOptions> = { ...messageRules, ...request };
 /** The queue options that are text. Each parser returns the wire form. */
 const textOptions: Readonly<Record<string, Parser<string>>> = {
@@ -287,6 +302,7 @@ const observe: is.Rules<ObserveOptions> = {
 export const rules = {
   abort,
   request,
+  signal: { ...request, id: signalId, replace: is.flag } satisfies is.Rules<SignalOptions>,
   status: { ...request, payload: is.flag },
   publish,
   listen,

@@ -22,6 +22,7 @@ interface Page {
 export class ResultPages {
   readonly count: number;
   readonly skipped: number;
+  readonly signal: string | undefined;
   /** It is undefined if the message does not belong to a join. */
   readonly join: string | undefined;
 
@@ -32,6 +33,7 @@ export class ResultPages {
     this.join = delivery.meshHeader("Waybill-Results");
     this.count = Number(delivery.meshHeader("Waybill-Result-Count"));
     this.skipped = Number(delivery.meshHeader("Waybill-Skipped") ?? 0);
+    this.signal = this.count > 0 ? delivery.meshHeader("Waybill-Signal") : undefined;
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<readonly WireResult[]> {

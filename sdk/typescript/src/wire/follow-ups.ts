@@ -7,7 +7,7 @@ import { checkHeldOptions, headerRecord, heldRules, messageRules, queue } from "
 import { queuePrefix } from "./names.js";
 import { maxInlineAfter, type Packed, sizeRemedy } from "./packed.js";
 import { sharedStorage } from "./shared.js";
-import { checkOptions, integer, signalName, yearMs } from "./validate.js";
+import { checkOptions, flag, integer, signalName, yearMs } from "./validate.js";
 
 const defaultPayloadLimit = 1 << 20;
 const maxCommitBytes = 4 << 20;
@@ -36,10 +36,14 @@ export function sizeOf(execution: string, route: string, data: Uint8Array, heade
 const current = sharedStorage<Pick<FollowUps, "tokenFor">>("parent");
 const currentBlock = sharedStorage<{ owner: FollowUps; held: FollowUp }>("join");
 
+const maxSignalNames = 16;
+
 /** The signal for which a held message waits. */
 export interface SignalWait {
+  /** Several names are separated by spaces. */
   readonly name: string;
   readonly timeoutMs?: number;
+  readonly peek?: true;
 }
 
 /** A buffered message. */
@@ -144,11 +148,16 @@ export class FollowUps {
   }
 
   /** Adds a held message whose only member is a signal. */
-  afterSignal(signal: string, name: string, payload: Packed, options: SignalWaitOptions): void {
-    signalName(signal, "signal name");
-    checkOptions("emitOn", options, { ...heldRules, timeoutMs: integer(1, yearMs) });
-    const { timeoutMs, ...held } = options;
-    this.add(name, payload, held, "returned", { name: signal, ...(timeoutMs && { timeoutMs }) });
+  afterSignal(signals: string | readonly string[], name: string, payload: Packed, options: SignalWaitOptions): void {
+    const names = [signals].flat();
+    for (const signal of names) signalName(signal, "signal name");
+    if (names.length === 0 || names.length > maxSignalNames || new Set(names).size < names.length) {
+      throw invalidArgs(`invalid signals [${names.join(", ")}]: name 1 to ${maxSignalNames} signals, each once`);
+    }
+    checkOptions("emitOn", options, { ...heldRules, timeoutMs: integer(1, yearMs), peek: flag });
+    const { timeoutMs, peek, ...held } = options;
+    const wait = { name: names.join(" "), ...(timeoutMs && { timeoutMs }), ...(peek && { peek }) };
+    this.add(name, payload, held, "returned", wait);
   }
 
   add(
@@ -176,7 +185,7 @@ export class FollowUps {
       );
     }
     const headers = Object.entries(headerRecord(to, options, onceKey));
-    if (signal) headers.push(["Waybill-Signal", signal.name]);
+    if (signal) headers.push(["Waybill-Signal", signal.name], ["X-Waybill-Signal-Mode", signal.peek ? "peek" : "take"]);
     if (signal?.timeoutMs) headers.push(["Waybill-Signal-Timeout-Ms", String(signal.timeoutMs)]);
     const enclosing = currentBlock.getStore();
     const join = enclosing?.owner === this ? enclosing.held : undefined;

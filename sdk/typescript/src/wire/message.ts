@@ -173,6 +173,8 @@ export const heldRules: is.Rules<HeldOptions> = {
 export interface SignalWaitOptions extends HeldOptions {
   /** Releases the message without a value after this many milliseconds, at most one year. The default is no limit. */
   timeoutMs?: number | undefined;
+  /** Reads the signal without taking it, so that one signal releases many messages. */
+  peek?: boolean | undefined;
 }
 
 export function checkHeldOptions(options: HeldOptions): void {

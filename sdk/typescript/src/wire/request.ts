@@ -88,11 +88,16 @@ export async function requestService<T>(
   body: unknown,
   action: string,
   limit: Limit,
-  { repeats = connection.isClustered, holdMs = 0 } = {},
+  {
+    repeats = connection.isClustered,
+    holdMs = 0,
+    headers,
+  }: { repeats?: boolean; holdMs?: number; headers?: MsgHdrs } = {},
 ): Promise<T> {
   const subject = connection.prefix + verb;
   const repeatMs = repeats ? holdMs + repeatIntervalMs : Infinity;
-  const request = { subject, data: typeof body === "string" ? body : JSON.stringify(body), action, repeatMs };
+  const data = typeof body === "string" ? body : JSON.stringify(body);
+  const request = { subject, data, action, repeatMs, ...(headers && { headers }) };
   for (;;) {
     try {
       return decodeReply<T>(await exchange(connection, request, limit), subject);

@@ -63,7 +63,9 @@ class Results[T](ResultView[T]):
     For a unit test, write `Results([1, 2])`, or `Results({"count": [1, 2]}, skipped=1)` with the names of stages.
     """
 
-    def __init__(self, values: Mapping[str, Iterable[T]] | Iterable[T] = (), *, skipped: int = 0) -> None:
+    def __init__(
+        self, values: Mapping[str, Iterable[T]] | Iterable[T] = (), *, skipped: int = 0, signal: str | None = None
+    ) -> None:
         by_stage = values if isinstance(values, Mapping) else {"": values}
         items = [(name, value) for name, group in by_stage.items() for value in group]
 
@@ -76,6 +78,8 @@ class Results[T](ResultView[T]):
         self._count = len(items)
         self.skipped = skipped
         """The number of failed items that were skipped, including those of inner joins."""
+        self.signal = signal
+        """The name of the signal that has released the message of `on`. It is None after a timeout."""
 
     def __len__(self) -> int:
         return self._count
@@ -108,6 +112,7 @@ class Reader:
                 "all other routes of the execution must also be stages of an application"
             )
             raise Reject(text) from None
+        self._signal = headers.get("Waybill-Signal") if self._count else None
         self._scope = scope
         self._connector = connector
         self._codec = codec
@@ -115,7 +120,7 @@ class Reader:
         self._annotation = annotation
 
     def results(self) -> Results[Any]:
-        results: Results[Any] = Results(skipped=self._skipped)
+        results: Results[Any] = Results(skipped=self._skipped, signal=self._signal)
         if self._count:
             results._read, results._count = self._read, self._count
         return results

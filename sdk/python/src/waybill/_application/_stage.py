@@ -1,6 +1,6 @@
 """The stages of an application."""
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, Unpack, cast, overload
 
@@ -91,30 +91,49 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
 
     @overload
     def on[A, **Q](
-        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], signal: str, *, timeout: Duration | None = None
+        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]],
+        signal: str | Sequence[str],
+        *,
+        timeout: Duration | None = None,
+        peek: bool = False,
     ) -> WaitingStage[Concatenate[A, Q]]: ...
     @overload
     def on[A, B, **Q](
         self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
-        signal: str,
+        signal: str | Sequence[str],
         *,
         timeout: Duration | None = None,
+        peek: bool = False,
     ) -> WaitingStage[Concatenate[A, B, Q]]: ...
     @overload
     def on[**Q](
-        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], signal: str, *, timeout: Duration | None = None
+        self: _Takes[Callable[Concatenate[Results[Any], Q], None]],
+        signal: str | Sequence[str],
+        *,
+        timeout: Duration | None = None,
+        peek: bool = False,
     ) -> WaitingStage[Q]: ...
     @overload
-    def on(self, signal: str, *, timeout: Duration | None = None) -> WaitingStage[P]: ...
-    def on(self, signal: str, *, timeout: Duration | None = None) -> WaitingStage[...]:
-        """Return this stage with an `emit` whose message is held until the run has a signal. See `Run.signal`.
+    def on(
+        self, signal: str | Sequence[str], *, timeout: Duration | None = None, peek: bool = False
+    ) -> WaitingStage[P]: ...
+    def on(
+        self, signal: str | Sequence[str], *, timeout: Duration | None = None, peek: bool = False
+    ) -> WaitingStage[...]:
+        """Return this stage with an `emit` whose message is held until it can take a signal. See `Run.signal`.
 
-        The stage's `Results` parameter receives the signal's value as its only result. After `timeout` seconds (at most
-        one year; default: no limit), the message runs without a result. A held message uses no worker.
+        The message takes the oldest signal with that name, or with one of a list of up to 16 names, and no other wait
+        gets that one. With `peek`, it leaves the signal, which can then release any number of messages.
+
+        The stage's `Results` parameter receives the signal's value as its only result, and has its name in `signal`.
+        After `timeout` seconds (at most one year; default: no limit), the message runs without a result. A held message
+        uses no worker.
 
         Raises INVALID_ARGS for an invalid name or timeout, and if the stage's codec does not use JSON, as signals do.
         """
-        wait = Signal(signal, timeout)
+        wait = Signal(
+            tuple(signal) if isinstance(signal, Sequence) and not isinstance(signal, str) else signal, timeout, peek
+        )
         wait.headers()
         if self._types().results_parameter and not _uses_json(self._app):
             remedy = "use a JSON codec, or remove the Results parameter"

@@ -308,14 +308,20 @@ class Client:
         body = _execution.encode_ending(final, job, _tracing.propagate({}))
         return await self._request_with_job("close", execution, body, job)
 
-    async def signal_execution(self, execution: str, name: str, value: object = True) -> ExecutionStatus:
-        """Send a signal, which releases the execution's messages that wait for it now or later. See `StageHandler.on`.
+    async def signal_execution(
+        self, execution: str, name: str, value: object = True, *, id: str | None = None, replace: bool = False
+    ) -> ExecutionStatus:
+        """Send a signal, which the execution keeps until a wait takes it. See `StageHandler.on`.
 
         `name` has 1 to 128 printable ASCII characters, without spaces. `value` is any JSON value except None, of at
-        most 16 KiB. Repeating a signal is harmless. Raises CONFLICT if the signal has another value, its wait has timed
-        out, or the execution has ended for good. Raises NOT_FOUND for an unknown execution.
+        most 16 KiB. `id` distinguishes the signals of one name, such as the messages of a chat. A call with the name
+        and id of an earlier one changes nothing, and its status has `duplicate`. `replace` corrects the value of that
+        signal and runs its message again, which must be a dead letter or have been handed back.
+
+        Raises CONFLICT if the signal has another value, if the execution has ended for good, or if a signal without an
+        id was taken and another message waits for its name. Raises NOT_FOUND for an unknown execution.
         """
-        body = _execution.encode_signal(name, value)
+        body = _execution.encode_signal(name, value, id, replace)
         if recorder := RECORDER.get():
             return recorder.signal(_names.EXECUTION.check(execution), body)
         return await self._request_execution("signal", execution, {**body, "actor": (await self._open()).name})

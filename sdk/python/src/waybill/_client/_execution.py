@@ -3,6 +3,7 @@
 import base64
 import dataclasses
 import json
+import secrets
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Literal
@@ -108,6 +109,8 @@ class RunEnd:
     reason: str = ""
     """As in `ExecutionStatus`, like `cause`. Both are empty for a success."""
     cause: str = ""
+    untaken_signals: int = 0
+    """The number of signals that no wait has taken or read. `ExecutionStatus` has their names."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -180,6 +183,10 @@ class ExecutionStatus(ExecutionCounts):
     input: tuple[StageMessage, ...] = ()
     """Set only by `Run.status(input=True)`, like `final`."""
     final: StageMessage | None = None
+    untaken_signals: dict[str, int] = dataclasses.field(default_factory=dict)
+    """The number of signals that no wait has taken or read, for up to 20 names."""
+    duplicate: bool = False
+    """Set only in the reply to a signal that the execution already had."""
     _result: bytes = dataclasses.field(default=b"", repr=False)
 
 
@@ -264,7 +271,7 @@ def encode_ending(final: Message | None, on_end: Message | None, trace: Mapping[
     return fields
 
 
-def encode_signal(name: str, value: object) -> dict[str, object]:
+def encode_signal(name: str, value: object, id: str | None = None, replace: bool = False) -> dict[str, object]:
     """Validate a signal, and return the fields of its request."""
     _names.signal(name)
     if value is None:
@@ -276,7 +283,18 @@ def encode_signal(name: str, value: object) -> dict[str, object]:
     if size > _MAX_SIGNAL_BYTES:
         text = f"the signal's value of {size} bytes exceeds the limit of {_MAX_SIGNAL_BYTES}: send a reference to it"
         raise WaybillError(Code.PAYLOAD_TOO_LARGE, text)
-    return {"name": name, "value": value}
+    fields = {"name": name, "value": value}
+    if id is not None:
+        # JSON would give ids with different lone surrogates the same value.
+        if (
+            not isinstance(id, str)
+            or not 0 < len(id.encode(errors="ignore")) == len(id.encode(errors="replace")) <= 256
+        ):
+            raise invalid(f"invalid id {id!r:.80} of the signal {name!r}: pass a str of 1 to 256 bytes in UTF-8")
+        fields["id"] = id
+    if not isinstance(replace, bool):
+        raise invalid(f"invalid replace {replace!r:.80}: pass True or False")
+    return fields | {"replace": True} if replace else fields
 
 
 async def request(
@@ -284,7 +302,9 @@ async def request(
 ) -> ExecutionStatus:
     """Send a `start`, `status`, `close`, `signal` or `cancel` request."""
     action = f"{'read the status of' if verb == 'status' else verb} execution {execution}"
-    return _decode(await connection.request(f"execution.{verb}.{execution}", body, action, timeout, hold))
+    headers = {"X-Waybill-Request-Id": secrets.token_hex()} if verb == "signal" else None
+    operation = f"execution.{verb}.{execution}"
+    return _decode(await connection.request(operation, body, action, timeout, hold, headers=headers))
 
 
 async def skip(connection: Connection, execution: str, actor: str, selection: dict[str, object]) -> ExecutionStatus:

@@ -133,13 +133,20 @@ class Run[T]:
         """The awaitable form of `status`."""
         return await self._request(Waiter(), "status", {"input": True} if input else {})
 
-    def signal(self, name: str, value: object = True) -> ExecutionStatus:
-        """Release the run's messages that wait for this signal, now or later. See `Client.signal_execution`."""
-        return run_inline(Client(self._connector, BlockingWaiter()).signal_execution(self.id, name, value))
+    def signal(
+        self, name: str, value: object = True, *, id: str | None = None, replace: bool = False
+    ) -> ExecutionStatus:
+        """Send a signal, which the run keeps until a wait takes it. See `Client.signal_execution`."""
+        return run_inline(self._signal(BlockingWaiter(), name, value, id, replace))
 
-    async def signal_async(self, name: str, value: object = True) -> ExecutionStatus:
+    async def signal_async(
+        self, name: str, value: object = True, *, id: str | None = None, replace: bool = False
+    ) -> ExecutionStatus:
         """The awaitable form of `signal`."""
-        return await Client(self._connector, Waiter()).signal_execution(self.id, name, value)
+        return await self._signal(Waiter(), name, value, id, replace)
+
+    async def _signal(self, waiter: Waiter, name: str, value: object, id: str | None, replace: bool) -> ExecutionStatus:
+        return await Client(self._connector, waiter).signal_execution(self.id, name, value, id=id, replace=replace)
 
     def cancel(self) -> ExecutionStatus:
         """End the run, and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""

@@ -223,6 +223,7 @@ class Connection:
         hold: float = 0,
         *,
         repeats: bool = True,
+        headers: dict[str, str] | None = None,
     ) -> dict[str, Any]:
         """Send an idempotent JSON request to a service, and send it again after a reconnect.
 
@@ -237,7 +238,7 @@ class Connection:
         with self.exchange(self.prefix + operation, action) as (exchange, inbox):
             exchange.is_idempotent = True
             while monotonic() < deadline:
-                if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox):
+                if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox, headers):
                     unanswered += 1
                     message = await exchange.take(min(interval, deadline - monotonic()))
                     if message is None:

@@ -107,15 +107,24 @@ class PublishOptions(TypedDict, total=False):
     """An id that is delivered with a job. At most 256 bytes."""
 
 
-class Signal(NamedTuple):
-    """The signal for which a follow-up waits, and the limit of that wait in seconds."""
+_MAX_SIGNAL_NAMES = 16
 
-    name: str
+
+class Signal(NamedTuple):
+    """The signals for the first of which a follow-up waits, and the limit of that wait in seconds."""
+
+    name: str | tuple[str, ...]
     timeout: Duration | None
+    peek: bool = False
 
     def headers(self) -> dict[str, str]:
         """Return the follow-up's headers. Raises INVALID_ARGS."""
-        headers = {"Waybill-Signal": _names.signal(self.name)}
+        names = [_names.signal(name) for name in (self.name if isinstance(self.name, tuple) else (self.name,))]
+        if not 0 < len(names) <= _MAX_SIGNAL_NAMES or len(set(names)) < len(names):
+            raise invalid(f"invalid signals {names!r:.80}: name 1 to {_MAX_SIGNAL_NAMES} signals, each once")
+        if not isinstance(self.peek, bool):
+            raise invalid(f"invalid peek {self.peek!r:.80}: pass True or False")
+        headers = {"Waybill-Signal": " ".join(names), "X-Waybill-Signal-Mode": "peek" if self.peek else "take"}
         if self.timeout is not None:
             headers["Waybill-Signal-Timeout-Ms"] = str(milliseconds_in_year("timeout", self.timeout))
         return headers
