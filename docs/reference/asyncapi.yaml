@@ -642,7 +642,8 @@ components:
         Waybill-Once-Key: {type: string, minLength: 1, maxLength: 256, description: "A route of an execution stores only the first message with this key."}
         Waybill-After: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: creates a join, which holds this message."}
         Waybill-Join: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: the join of which it is a member."}
-        Waybill-Signal: {type: string, minLength: 1, maxLength: 128, description: "In a follow-up with Waybill-After: adds the signal of this name to the members of the join."}
+        Waybill-Signal: {type: string, minLength: 1, description: "In a follow-up with Waybill-After: adds a signal to the members of the join. It has one of these 1 to 16 names, which are separated by spaces."}
+        X-Waybill-Signal-Mode: {type: string, enum: [take, peek], default: peek, description: "Whether the wait removes its signal, or leaves it for other waits."}
         Waybill-Signal-Timeout-Ms: {type: string, pattern: "^[1-9][0-9]*$", description: "The time after which the signal's member finishes without a result. At most one year."}
         Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
         x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
@@ -929,6 +930,8 @@ components:
       properties:
         name: {type: string, minLength: 1, maxLength: 128, description: "Printable ASCII without spaces."}
         value: {default: true, description: "Any JSON value of at most 16 KiB, except null."}
+        id: {type: string, maxLength: 256, description: "Distinguishes the signals of one name."}
+        replace: {type: boolean, description: "Corrects the value of a signal whose message is a dead letter or was handed back."}
         actor: {type: string, description: "Who sends the signal. The authenticated user replaces it."}
 
     AwaitedSignal:
@@ -1008,6 +1011,7 @@ components:
         reason: {type: string, examples: [failed_items, quota, deadline, requested]}
         cause: {type: string, description: "Describes `reason` for people."}
         sequence: {type: integer, description: "1 for the execution's first outcome, 2 for the second, and so on."}
+        untaken_signals: {type: integer, description: "The number of signals that no wait has taken or read."}
 
     MessageStatusRequest:
       type: object
@@ -1122,6 +1126,8 @@ components:
         result: {type: string, contentEncoding: base64}
         joins: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/JoinStatus"}}
         signals: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/AwaitedSignal"}}
+        untaken_signals: {type: object, maxProperties: 20, additionalProperties: {type: integer}, description: "The number of signals that no wait has taken or read, by name."}
+        duplicate: {type: boolean, description: "In the reply to a signal: the execution already had it."}
         failures: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/FailedItem"}}
         routes: {type: array, maxItems: 64, items: {$ref: "#/components/schemas/RouteStatus"}}
         partial_reason: {type: string, description: "Why the counts may be wrong."}
@@ -1211,6 +1217,7 @@ components:
         Waybill-Results: {type: string, description: "In the message of a join: the `join` of a ResultsRequest."}
         Waybill-Result-Count: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the number of results."}
         Waybill-Results-Omitted: {type: string, const: "true", description: "In a final stage whose execution has not kept all results. It replaces Waybill-Results and Waybill-Result-Count."}
+        Waybill-Signal: {type: string, description: "In the message of a wait: the name of the signal that has arrived."}
         Waybill-Skipped: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the skipped items at any depth; omitted if 0."}
         Waybill-Execution: {type: string, description: "The message's execution. Only for a subscription with `all_executions`."}
         traceparent: {type: string, description: "The W3C trace context. Its parent id is the mesh's delivery span, if the mesh recorded one."}

@@ -3,7 +3,6 @@ package wire
 import (
 	"math"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -76,6 +75,8 @@ type ExecutionRequest struct {
 	WaitMs      int64              `json:"wait_ms,omitempty"`
 	// Signal is a valid request whose value is in canonical form.
 	Signal *clientwire.ExecutionSignalRequest `json:"signal,omitempty"`
+	// RequestID is the clientwire.HeaderRequestID of Signal.
+	RequestID string `json:"request_id,omitempty"`
 	// Skip and SkipAll are the selection of a clientwire.ExecutionSkipRequest.
 	Skip    []protocol.MessageID `json:"skip,omitempty"`
 	SkipAll bool                 `json:"skip_all,omitempty"`
@@ -192,6 +193,10 @@ type ExecutionRecord struct {
 	User string `json:"user,omitempty"`
 	// SkippedUsage is the usage of the dead letters that are kept with the summary.
 	SkippedUsage Usage `json:"skipped_usage,omitzero"`
+	// TakesSignals means that the execution began with the feature format.SignalQueues. Otherwise, its waits only peek.
+	TakesSignals bool `json:"takes,omitempty"`
+	// UntakenSignals is part of the summary.
+	UntakenSignals protocol.SignalCounts `json:"untaken_signals,omitempty"`
 	// HasFinal means that the start or the close had a final stage.
 	HasFinal bool `json:"has_final,omitempty"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.
@@ -218,15 +223,6 @@ type RouteTiming struct {
 func CheckWait(waitMs int64) error {
 	if limit := clientwire.MaxExecutionWait.Milliseconds(); waitMs < 0 || waitMs > limit {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", waitMs, limit)
-	}
-	return nil
-}
-
-// CheckSignalName returns INVALID_NAME unless name is valid for a signal.
-func CheckSignalName(name string) error {
-	const maxBytes = 128
-	if name == "" || len(name) > maxBytes || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return protocol.Errorf(protocol.CodeInvalidName, "invalid signal name %.200q: use 1 to %d printable ASCII characters, without spaces", name, maxBytes)
 	}
 	return nil
 }

@@ -58,22 +58,30 @@ func (e *Execution[R]) Cancel(ctx context.Context) error {
 	return err
 }
 
-// Signal releases the messages that wait for this signal now or later (see ResultStage.EmitOn). value is encoded like
-// a result, must not be nil, and is never stored in App.Blobs. See [client.Client.SignalExecution].
+// Signal is like SendSignal without options. An execution has at most one such signal of each name.
 func (e *Execution[R]) Signal(ctx context.Context, name string, value any) error {
+	_, err := e.SendSignal(ctx, name, value, client.SignalOptions{})
+	return err
+}
+
+// SendSignal sends a signal, which the execution keeps until a wait takes it (see ResultStage.EmitOn). It reports whether
+// the execution already had a signal with this name and ID. value is encoded like a result, must not be nil, and is never
+// stored in App.Blobs. See [client.Client.SendSignal].
+func (e *Execution[R]) SendSignal(ctx context.Context, name string, value any, o client.SignalOptions) (isDuplicate bool, _ error) {
 	data, err := exactjson.MarshalAny(value)
 	if err = cmp.Or(err, blobref.CheckValue(data)); err != nil {
-		return invalidf("invalid value for the signal %.200q; nothing was sent: %v", name, err)
+		return false, invalidf("invalid value for the signal %.200q; nothing was sent: %v", name, err)
 	}
 	if r := recordingOf(ctx); r != nil {
-		r.add(&r.Signals, Recorded{Name: name, Args: value, Execution: e.ID})
-		return nil
+		r.add(&r.Signals, Recorded{Name: name, Args: value, Execution: e.ID, SignalOptions: o})
+		return false, nil
 	}
 	c, err := e.app.Client(ctx)
-	if err == nil {
-		_, err = c.SignalExecution(ctx, e.ID, name, data)
+	if err != nil {
+		return false, err
 	}
-	return err
+	status, err := c.SendSignal(ctx, e.ID, name, data, o)
+	return status.IsDuplicate, err
 }
 
 // Skip lets the execution continue without these failed items, which its status lists. See [client.Client.SkipItems].

@@ -41,6 +41,8 @@ type Recorded struct {
 	Members []Recorded
 	// Signal is the signal for which the message of EmitOn waits.
 	Signal client.Signal
+	// SignalOptions has the options of Execution.SendSignal.
+	SignalOptions client.SignalOptions
 	// Options has the fields that the publish options have set. It is nil without options and without a OnceField.
 	Options *client.Message
 }

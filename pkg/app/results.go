@@ -20,6 +20,8 @@ type Results[T any] struct {
 	Count int
 	// Skipped is the number of failed items without which the join has continued, including those of inner joins.
 	Skipped int
+	// Signal is the name of the signal that has released the message of EmitOn. It is empty after a timeout.
+	Signal string
 
 	attempt *attempt // nil for the value of NewResults
 	read    func(context.Context) iter.Seq2[client.StageResult, error]
@@ -47,7 +49,7 @@ func NewResults[T any](items ...Result[T]) Results[T] {
 
 func resultsOfAttempt[T any](at *attempt) Results[T] {
 	d := at.delivery
-	return Results[T]{Count: d.ResultCount(), Skipped: d.Skipped(), attempt: at, read: d.Results}
+	return Results[T]{Count: d.ResultCount(), Skipped: d.Skipped(), Signal: d.Signal(), attempt: at, read: d.Results}
 }
 
 // All iterates over the values.

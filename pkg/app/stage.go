@@ -74,7 +74,7 @@ func (s *ResultStage[A, R]) After(ctx context.Context, args A, members func(cont
 	})
 }
 
-// EmitOn is like Emit, but the message is held until the execution has received the signal (see Execution.Signal), or
+// EmitOn is like Emit, but the message is held until it can take a signal (see Execution.SendSignal), or
 // until the timeout. To read the signal's value, use a JoinStage. See [client.Delivery.EmitOn].
 func (s *ResultStage[A, R]) EmitOn(ctx context.Context, signal client.Signal, args A, opts ...client.PublishOption) error {
 	return emit(ctx, s.target, roleHeld, args, opts, func(to emitter, m *outgoing, held *followUp) error {

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -87,6 +88,7 @@ type statusRequest struct {
 	wait      time.Duration // how long the router may hold its reply
 	failsFast bool          // UNAVAILABLE and TIMEOUT are not retried
 	isMinimal bool          // see clientwire.HeaderPrefer
+	header    nats.Header
 }
 
 func (c *Client) requestExecution(ctx context.Context, execution string, q statusRequest) (status ExecutionStatus, _ error) {
@@ -111,7 +113,7 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 	defer cancel()
 	retries := func(err error) bool { return !q.failsFast && isTransient(err) }
 	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
-		msg := &nats.Msg{Subject: q.subject, Data: body}
+		msg := &nats.Msg{Subject: q.subject, Data: body, Header: maps.Clone(q.header)}
 		if q.isMinimal {
 			msg.Header = nats.Header{clientwire.HeaderPrefer: {clientwire.PreferMinimal}}
 		}

@@ -47,6 +47,8 @@ type RunEnd struct {
 	// Sequence is 1 for the execution's first outcome, 2 for the second, and so on. Jobs can run in any order, so a
 	// handler should ignore a number below the highest that it has recorded.
 	Sequence int64 `json:"sequence"`
+	// UntakenSignals is the number of signals that no wait has taken or read. ExecutionStatus has their names.
+	UntakenSignals int64 `json:"untaken_signals,omitempty"`
 }
 
 // EndJob names the job that receives a RunEnd.
@@ -71,7 +73,10 @@ const (
 	WaitRoom   WaitReason = "room"   // other executions hold the memory or storage that it needs
 )
 
-// AwaitedSignal describes a message that is held until a signal.
+// SignalCounts counts an execution's signals by name. It has at most MaxStatusItems names.
+type SignalCounts map[string]int64
+
+// AwaitedSignal describes a message that is held until a signal. A message that waits for several has one for each.
 type AwaitedSignal struct {
 	Name  string `json:"name"`
 	Route string `json:"route"` // of the held message
@@ -146,6 +151,10 @@ type ExecutionStatus struct {
 	Joins []JoinStatus `json:"joins,omitempty"`
 	// Signals describes up to MaxStatusItems messages that wait for a signal. Listings omit it.
 	Signals []AwaitedSignal `json:"signals,omitempty"`
+	// UntakenSignals counts the signals that no wait has taken or read. A summary keeps the counts.
+	UntakenSignals SignalCounts `json:"untaken_signals,omitempty"`
+	// IsDuplicate is set only in the reply to a signal, and reports that the execution already had that signal.
+	IsDuplicate bool `json:"duplicate,omitempty"`
 	// Failures holds up to MaxStatusItems failed items, first those that are not skipped. Listings omit it.
 	Failures []FailedItem `json:"failures,omitempty"`
 

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -205,15 +206,15 @@ func (p *pipeline) startWith(send statusRequest) {
 		}
 	})
 	for _, s := range p.plan.signals {
-		p.l.after(s.after, func() { p.signal(s.name, s.value) })
+		p.l.after(s.after, func() { p.signal(s.name, s.id, s.variant) })
 	}
 }
 
 // signal sends a signal and records the request.
-func (p *pipeline) signal(name, value string) {
-	start := time.Now()
-	_, err := p.l.producer.SignalExecution(p.l.Context(), p.Execution, name, []byte(value))
-	s := model.Signal{Start: start, End: time.Now(), Name: name, Value: value, Code: protocol.CodeOf(err)}
+func (p *pipeline) signal(name, id, variant string) {
+	start, value := time.Now(), fmt.Sprintf("%q", name+" "+id+" "+variant)
+	status, err := p.l.producer.SendSignal(p.l.Context(), p.Execution, name, []byte(value), client.SignalOptions{ID: id})
+	s := model.Signal{Start: start, End: time.Now(), Name: name, ID: id, Value: value, Code: protocol.CodeOf(err), IsDuplicate: status.IsDuplicate}
 	if err != nil && !isTransient(err) && s.Code != protocol.CodeConflict {
 		p.l.Errorf("signalling %s: %v", p.Execution, err)
 	}
@@ -320,8 +321,10 @@ func (p *pipeline) finish() error {
 		var status protocol.ExecutionStatus
 		err := poll(func() (err error) {
 			status, err = p.observe()
-			if i := slices.IndexFunc(status.Signals, func(s protocol.AwaitedSignal) bool { return s.Deadline.IsZero() }); i >= 0 && !status.Finished {
-				p.signal(status.Signals[i].Name, "3")
+			for _, s := range status.Signals {
+				if s.Deadline.IsZero() && !status.Finished {
+					p.signal(s.Name, fmt.Sprint(p.random.Uint64()), "x")
+				}
 			}
 			if !status.Finished || status.DeletionPending {
 				return errors.Join(fmt.Errorf("%s: got %+v", p.Execution, status), err)

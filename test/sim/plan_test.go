@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/sim/model"
 )
 
 // The routes of a plan.
@@ -41,8 +42,8 @@ type plan struct {
 
 // plannedSignal is a signal that is sent some time after the start.
 type plannedSignal struct {
-	name, value string
-	after       time.Duration
+	name, id, variant string
+	after             time.Duration
 }
 
 // step is a message of a plan, and the behavior of its handler. Its name is its payload.
@@ -51,9 +52,9 @@ type step struct {
 	group, onceKey string
 	delay, ttl     time.Duration
 	isHeld         bool
-	signal         client.Signal // for which it is held, in place of members
-	isPublished    bool          // it is published immediately instead of emitted; its once key makes that idempotent
-	replaces       bool          // it replaces a delayed sibling through a unique key
+	wait           *model.Wait // for which it is held, in place of members
+	isPublished    bool        // it is published immediately instead of emitted; its once key makes that idempotent
+	replaces       bool        // it replaces a delayed sibling through a unique key
 
 	duration   time.Duration
 	failures   int // failed attempts in each generation
@@ -149,14 +150,20 @@ func (p planner) newJoin(name string, depth int) *step {
 	return s
 }
 
-// newWait returns a step that waits for a signal. There are few names and values, so waits share signals and signals conflict.
+// newWait returns a step that waits for a signal, and may begin a loop of such steps. There are few names, ids and values,
+// so waits compete for signals, and signals repeat and conflict.
 func (p planner) newWait(name string, depth int) *step {
 	r, s := p.random, p.newStep(name, reduceRoute)
-	s.isHeld, s.signal = true, client.Signal{Name: pick(r, "a", "b"), Timeout: pick(r, 0, 0, 50*time.Millisecond, 3*time.Second)}
-	for range r.IntN(3) {
-		p.signals = append(p.signals, plannedSignal{s.signal.Name, pick(r, "1", "2"), upTo(r, pick(r, 10*latency, time.Second, 10*time.Second))})
+	s.isHeld, s.wait = true, &model.Wait{
+		Names: pick(r, []string{"a"}, []string{"a"}, []string{"b"}, []string{"b", "a"}), Timeout: pick(r, 0, 0, 50*time.Millisecond, 3*time.Second), Peeks: r.IntN(4) == 0,
 	}
-	s.children = p.newSiblings(name+".", depth-1)
+	for range r.IntN(4) {
+		after := upTo(r, pick(r, 10*latency, time.Second, 10*time.Second))
+		p.signals = append(p.signals, plannedSignal{pick(r, s.wait.Names...), pick(r, "", "1", "2", name), pick(r, "x", "x", "y"), after})
+	}
+	if s.children = p.newSiblings(name+".", depth-1); r.IntN(2) == 0 && len(p.steps) <= planSize {
+		s.children = append(s.children, p.newWait(name+".next", 1))
+	}
 	return s
 }
 

@@ -80,7 +80,7 @@ func (p *pipeline) expectLocked(sender, join *model.Item, steps ...*step) {
 			Payload: s.name, Execution: p.Execution, Queue: scope.ScopedName(p.Execution, s.route), Group: s.group,
 			Source: model.FollowUp, Publish: model.Interval{Start: now, End: now}, Due: now.Add(s.delay - time.Millisecond),
 		}
-		item.Signal, item.SignalTimeout = s.signal.Name, s.signal.Timeout
+		item.Wait = s.wait
 		if s.isPublished {
 			item.Source = model.Handler
 		}
@@ -100,9 +100,9 @@ func (p *pipeline) readResults(ctx context.Context, d *client.Delivery, item *mo
 		}
 		return nil
 	}
-	read := model.Read{Interval: model.Since(time.Now()), Skipped: d.Skipped()}
+	read := model.Read{Interval: model.Since(time.Now()), Skipped: d.Skipped(), Signal: d.Signal()}
 	for result, err := range d.Results(ctx) {
-		if read.Err = err; err == nil && item.Signal != "" {
+		if read.Err = err; err == nil && item.Wait != nil {
 			read.Results = append(read.Results, string(result.Data))
 		} else if err == nil {
 			_, name, _ := strings.Cut(strings.TrimSpace(string(result.Data)), ":")
@@ -146,8 +146,9 @@ func emitSteps(to emitter, steps []*step) (err error) {
 			err = errors.Join(err, to.Emit(s.route, []byte("replaced"), client.UniqueKey(s.name), client.Delay(pipelineRetention)))
 		}
 		switch {
-		case s.signal.Name != "":
-			err = errors.Join(err, to.EmitOn(s.signal, s.route, []byte(s.name)))
+		case s.wait != nil:
+			signal := client.Signal{Name: s.wait.Names[0], Timeout: s.wait.Timeout, Peek: s.wait.Peeks}.Or(s.wait.Names[1:]...)
+			err = errors.Join(err, to.EmitOn(signal, s.route, []byte(s.name)))
 		case s.isHeld:
 			err = errors.Join(err, to.After(s.route, []byte(s.name), func(j *client.Join) error { return emitSteps(j, s.members) }))
 		case !s.isPublished:

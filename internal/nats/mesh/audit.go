@@ -46,7 +46,7 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 		op.Request = auditlog.Skip{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSkip), All: skip.All, Messages: strings.Join(skip.MessageIDs, ",")}
 	}
 	if signal, ok := op.Request.(clientwire.ExecutionSignalRequest); ok {
-		op.Request = auditlog.Signal{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSignal), Name: signal.Name}
+		op.Request = auditlog.Signal{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSignal), Name: signal.Name, Replace: signal.Replace}
 	}
 	if actor, ok := actorField(&q); ok {
 		op.SelfReported = actor.String()

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
@@ -19,6 +20,9 @@ func newRequest(ctx context.Context, nc *nats.Conn, subject string, body []byte)
 	}
 	if ctx.Value(auditedKey{}) != nil {
 		msg.Header.Set(headerAudited, "1")
+	}
+	if id, ok := ctx.Value(requestIDKey{}).(string); ok {
+		msg.Header.Set(clientwire.HeaderRequestID, id)
 	}
 	setAdmissionHeaders(ctx, msg.Header)
 	return msg

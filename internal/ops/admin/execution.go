@@ -73,7 +73,7 @@ func StartExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.
 
 // SendSignal sends a request to clientwire.SubjectExecutionSignal.
 func SendSignal(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionSignalRequest) (protocol.ExecutionStatus, error) {
-	return requestExecution(ctx, nc, clientwire.SubjectExecutionSignal, id, q, true)
+	return requestExecution(mesh.WithRequestID(ctx), nc, clientwire.SubjectExecutionSignal, id, q, true)
 }
 
 // SkipItems sends a request to clientwire.SubjectExecutionSkip. It never repeats it, because more items may have failed.

@@ -78,15 +78,20 @@ func (m *Message) header(wanted string) (value string, found bool) {
 func (m *Message) signal() (*client.Signal, error) {
 	name, waits := m.header(clientwire.HeaderSignal)
 	timeout, hasTimeout := m.header(clientwire.HeaderSignalTimeout)
+	mode, hasMode := m.header(clientwire.HeaderSignalMode)
 	ms, err := strconv.ParseInt(timeout, 10, 64)
 	switch {
 	case hasTimeout && (!waits || err != nil || ms < 1 || ms > protocol.MaxDurationMs):
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be from 1 to %d (one year), and needs the header %s",
 			clientwire.HeaderSignalTimeout, timeout, protocol.MaxDurationMs, clientwire.HeaderSignal)
+	case hasMode && (!waits || mode != clientwire.SignalTake && mode != clientwire.SignalPeek):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be %s or %s, and needs the header %s",
+			clientwire.HeaderSignalMode, mode, clientwire.SignalTake, clientwire.SignalPeek, clientwire.HeaderSignal)
 	case !waits:
 		return nil, nil //nolint:nilnil // the message does not wait
 	default:
-		return &client.Signal{Name: name, Timeout: time.Duration(ms) * time.Millisecond}, nil
+		names := strings.Split(name, " ")
+		return new(client.Signal{Name: names[0], Timeout: time.Duration(ms) * time.Millisecond, Peek: mode == clientwire.SignalPeek}.Or(names[1:]...)), nil
 	}
 }
 
@@ -99,7 +104,8 @@ func (m *Message) options() (opts []client.PublishOption, _ error) {
 		case strings.EqualFold(name, clientwire.HeaderOnceKey):
 			opts = append(opts, client.OnceKey(value))
 		case strings.EqualFold(name, clientwire.HeaderAfter), strings.EqualFold(name, clientwire.HeaderJoin),
-			strings.EqualFold(name, clientwire.HeaderSignal), strings.EqualFold(name, clientwire.HeaderSignalTimeout): // see Emitter
+			strings.EqualFold(name, clientwire.HeaderSignal), strings.EqualFold(name, clientwire.HeaderSignalTimeout),
+			strings.EqualFold(name, clientwire.HeaderSignalMode): // see Emitter
 		case !strings.EqualFold(name, protocol.HeaderUniqueReplace):
 			opts = append(opts, client.Header(name, value))
 		case value == "true":

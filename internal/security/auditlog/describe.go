@@ -33,6 +33,7 @@ type Skip struct {
 type Signal struct {
 	Execution string `audit:"execution"`
 	Name      string `audit:"signal"`
+	Replace   bool   `audit:"replace"`
 }
 
 // targetOf describes what a request selects. It records only tagged or listed fields, because other

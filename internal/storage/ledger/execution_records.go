@@ -46,9 +46,9 @@ const (
 	RecordOutbox                          // a message that a remote broker has not confirmed yet; Value is its number
 	RecordNumbers                         // a range of the numbers that the execution has given to its messages
 	RecordReserved                        // the room of the execution's next on_end job
-	RecordSignal                          // Value is the hash of a signal, or 0 for the timeout of a wait for it
+	RecordSignal                          // Value is the hash of a signal's value; 0.4.0 also wrote 0, for a timeout
 	RecordWait                            // the member of a join that waits for a signal
-	RecordValue                           // the value of a signal
+	RecordValue                           // the value of a signal that no wait has taken
 )
 
 const (

@@ -101,20 +101,32 @@ type ExecutionCloseRequest struct {
 	WaitMs int64 `json:"wait_ms,omitempty"`
 }
 
-// MaxSignalBytes limits the value of a signal.
-const MaxSignalBytes = 16 << 10
+// The limits of a signal's value and id.
+const (
+	MaxSignalBytes   = 16 << 10
+	MaxSignalIDBytes = 256
+)
 
-// ExecutionSignalRequest sends a signal, which releases every message of the execution that waits for it now or later; see
-// HeaderSignal. The request is idempotent for as long as the execution's summary is kept.
+// HeaderRequestID holds a random value that all copies of one ExecutionSignalRequest share. The mesh then gives a copy the
+// reply of the original, and does not take it for a second call.
+const HeaderRequestID = "X-Waybill-Request-Id"
+
+// ExecutionSignalRequest sends a signal, which the execution keeps until a wait takes it; see HeaderSignal. Name and ID
+// identify the signal. A repetition changes nothing, for as long as the execution's summary is kept.
 //
-// The reply is CONFLICT if the signal has another value, if the execution has ended for good, or if a wait for the signal
-// has timed out and no other has begun.
+// The reply is CONFLICT if the signal has another value, or if the execution has ended for good. It is also CONFLICT if
+// the signal has no ID and was taken, and another message waits for its name.
 type ExecutionSignalRequest struct {
 	// Name has 1 to 128 bytes of printable ASCII, without spaces.
 	Name string `json:"name"`
 	// Value is any JSON value except null. The default is true.
 	Value json.RawMessage `json:"value,omitempty"`
-	Actor string          `json:"actor,omitempty"` // self-reported; replaced by the authenticated user
+	// ID distinguishes the signals of one name, and has at most MaxSignalIDBytes.
+	ID string `json:"id,omitempty"`
+	// Replace corrects the value of the signal, and runs its message again. The reply is CONFLICT unless that message is
+	// a dead letter or was handed back.
+	Replace bool   `json:"replace,omitempty"`
+	Actor   string `json:"actor,omitempty"` // self-reported; replaced by the authenticated user
 }
 
 // ExecutionCancelRequest cancels an execution and discards its messages. The reply waits a few seconds for their

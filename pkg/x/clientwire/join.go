@@ -1,6 +1,11 @@
 package clientwire
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // Headers with which the follow-ups of one acknowledgment form joins. Each value is a decimal number that identifies a
 // join within the frame: 1 for the first, 2 for the second, and so on. Neither header is stored.
@@ -12,14 +17,41 @@ const (
 )
 
 // Headers of a follow-up with HeaderAfter that add a signal to the members of its join. The signal's value is that member's
-// result, and has the join's own route. Neither header is stored.
+// result, and has the join's own route.
 const (
-	// HeaderSignal holds ExecutionSignalRequest.Name.
+	// HeaderSignal holds 1 to MaxSignalNames values of ExecutionSignalRequest.Name, separated by spaces. The wait ends with
+	// the oldest signal that has one of them. In the delivery, the header holds that signal's name, and is absent after a timeout.
 	HeaderSignal = "Waybill-Signal"
+	// HeaderSignalMode is SignalTake or SignalPeek, which is the default. It lacks the prefix "Waybill-", because the routers
+	// of 0.4.0 refuse unknown headers with that prefix. Their waits always peek.
+	HeaderSignalMode = "X-Waybill-Signal-Mode"
 	// HeaderSignalTimeout is the time in milliseconds, from 1 to one year, after which the member finishes without a result.
 	// The default is no limit.
 	HeaderSignalTimeout = "Waybill-Signal-Timeout-Ms"
 )
+
+// The values of HeaderSignalMode.
+const (
+	SignalTake = "take" // no other wait gets the signal afterwards
+	SignalPeek = "peek" // the signal stays for other waits
+)
+
+// MaxSignalNames limits the names for which one message waits.
+const MaxSignalNames = 16
+
+// CheckSignalNames returns an error with the given code unless one message can wait for signals with these names.
+func CheckSignalNames(names []string, code protocol.Code) error {
+	const maxBytes = 128
+	for i, name := range names {
+		if name == "" || len(name) > maxBytes || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
+			return protocol.Errorf(code, "invalid signal name %.200q: use 1 to %d printable ASCII characters, without spaces", name, maxBytes)
+		}
+		if i == MaxSignalNames || slices.Contains(names[:i], name) {
+			return protocol.Errorf(code, "a message cannot also wait for the signal %q: name at most %d signals, each once", name, MaxSignalNames)
+		}
+	}
+	return nil
+}
 
 // Headers that the mesh adds to the message of a join, including a final stage.
 const (

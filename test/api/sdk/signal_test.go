@@ -21,21 +21,21 @@ func TestEmitOn_HoldsMessageInJoinWithoutMembers(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomeMessages("shard")
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
-		for _, invalid := range []client.Signal{{}, {Name: "a b"}, {Name: "ä"}, {Name: "a", Timeout: -1}, {Name: "a", Timeout: 366 * 24 * time.Hour}} {
+		for _, invalid := range []client.Signal{{}, {Name: "a b"}, {Name: "ä"}, client.Signal{Name: "a"}.Or("a"), client.Signal{Name: "a"}.Or("b c"), {Name: "a", Timeout: -1}, {Name: "a", Timeout: 366 * 24 * time.Hour}} {
 			wantCode(t, d.EmitOn(invalid, "refused", nil), protocol.CodeInvalidArgs)
 		}
 		wantCode(t, d.EmitOn(client.Signal{Name: "a"}, "refused", nil, client.Delay(time.Second)), protocol.CodeUnsupported)
 		return errors.Join(d.EmitOn(client.Signal{Name: "a"}, "first", nil), d.After("outer", nil, func(j *client.Join) error {
-			return j.EmitOn(client.Signal{Name: "b", Timeout: time.Microsecond}, "inner", nil)
+			return j.EmitOn(client.Signal{Name: "b", Timeout: time.Microsecond, Peek: true}.Or("c"), "inner", nil)
 		}))
 	})
 	s.deliver(w, delivery{shard: "shard", token: "a"})
 	var got []string
 	for f := range frame.FollowUps(framedOutcomes(t, outcomes, 1)["a"].FollowUps) {
 		h := f.Headers
-		got = append(got, fmt.Sprint(f.Route, h[clientwire.HeaderJoin], h[clientwire.HeaderAfter], h[clientwire.HeaderSignal], h[clientwire.HeaderSignalTimeout]))
+		got = append(got, fmt.Sprint(f.Route, h[clientwire.HeaderJoin], h[clientwire.HeaderAfter], h[clientwire.HeaderSignal], h[clientwire.HeaderSignalTimeout], h[clientwire.HeaderSignalMode]))
 	}
-	if want := []string{"first[] [1] [a] []", "outer[] [2] [] []", "inner[2] [3] [b] [1]"}; !slices.Equal(got, want) {
+	if want := []string{"first[] [1] [a] [] [take]", "outer[] [2] [] [] []", "inner[2] [3] [b c] [1] [peek]"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -43,8 +43,7 @@ type Item struct {
 	OnceKey string
 	Expiry  time.Time // the earliest time at which it can expire; zero for never
 
-	Signal        string        // for which it is held; its join then has no other member
-	SignalTimeout time.Duration // 0 for none
+	Wait *Wait // set if it is held for a signal; its join then has no other member
 
 	IsHeld, IsFinal bool
 	Reads           []Read // one for each delivery of a held message
@@ -56,6 +55,7 @@ type Read struct {
 
 	Results []string
 	Skipped int
+	Signal  string
 	Err     error
 }
 

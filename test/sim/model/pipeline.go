@@ -101,7 +101,7 @@ func (c *pipelineCheck) checkRead(join *Item, r Read) {
 		}
 		return
 	}
-	if join.Signal != "" {
+	if join.Wait != nil {
 		c.checkWait(join, r)
 		return
 	}

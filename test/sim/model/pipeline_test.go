@@ -47,8 +47,25 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 	}
 	wait := func(timeout time.Duration, sentAt int64, read ...string) func(joinHistory) {
 		return func(h joinHistory) {
-			h.good.Signal, h.good.SignalTimeout, h.good.Publish, h.good.Reads = "s", timeout, atSecond(0), []Read{{Interval: atSecond(2), Results: read}}
+			h.good.Wait, h.good.Publish, h.good.Reads = &Wait{Names: []string{"s"}, Timeout: timeout}, atSecond(0), []Read{{Interval: atSecond(2), Results: read}}
+			if len(read) > 0 {
+				h.good.Reads[0].Signal = "s"
+			}
 			h.Signals = []Signal{{Interval: atSecond(sentAt), Name: "s", Value: "1"}}
+		}
+	}
+	alsoSent := func(s Signal) func(joinHistory) {
+		return func(h joinHistory) {
+			wait(0, 1, "1")(h)
+			h.Signals = append(h.Signals, s)
+		}
+	}
+	alsoRead := func(peeks bool) func(joinHistory) {
+		return func(h joinHistory) {
+			wait(0, 1, "1")(h)
+			other := *h.good
+			other.ID, other.Payload, other.Result, other.Wait = "other", "other", "", &Wait{Names: []string{"s"}, Peeks: peeks}
+			h.Items = append(h.Items, &other)
 		}
 	}
 	for name, c := range map[string]struct {
@@ -67,6 +84,11 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 		"signal":                  {wait(0, 1, "1"), ""},
 		"imaginary signal":        {wait(0, 3, "1"), WrongSignal},
 		"other value":             {wait(0, 1, "2"), WrongSignal},
+		"newer signal":            {alsoSent(Signal{Interval: atSecond(2), Name: "s", ID: "2", Value: "2"}), ""},
+		"overtaken signal":        {alsoSent(Signal{Interval: atSecond(0), Name: "s", ID: "2", Value: "2"}), WrongSignal},
+		"signal stored twice":     {alsoSent(Signal{Interval: atSecond(2), Name: "s", Value: "1"}), WrongSignal},
+		"signal also peeked at":   {alsoRead(true), ""},
+		"signal taken twice":      {alsoRead(false), WrongSignal},
 		"timeout":                 {wait(time.Second, 3), ""},
 		"early timeout":           {wait(3*time.Second, 5), WrongSignal},
 		"lost signal":             {wait(2*time.Second, 1), WrongSignal},

@@ -193,6 +193,7 @@ func environment(d *client.Delivery) []string {
 		"WAYBILL_GENERATION="+strconv.Itoa(d.Generation),
 		"WAYBILL_RESULT_COUNT="+resultCount(d),
 		"WAYBILL_SKIPPED="+strconv.Itoa(d.Skipped()),
+		"WAYBILL_SIGNAL="+d.Signal(),
 	)
 	for name, value := range headers {
 		env = append(env, "WAYBILL_HEADER_"+envName(name)+"="+value)

@@ -127,6 +127,9 @@ type executionSignalCmd struct {
 
 	Name  string `arg:"" help:"Name of the signal, as execution show lists it."`
 	Value string `arg:"" optional:"" name:"json" default:"true" help:"Value of the signal as JSON, except null, at most 16 KiB; - reads it from stdin. Default true."`
+
+	ID      string `name:"id" help:"Distinguish this signal from others of its name. Repeating a name and id changes nothing."`
+	Replace bool   `help:"Correct the value of the signal with this name and id, whose message is a dead letter or was handed back, and run that message again."`
 }
 
 func (c *executionSignalCmd) Run(a *app) error {
@@ -137,11 +140,21 @@ func (c *executionSignalCmd) Run(a *app) error {
 	if !json.Valid(value) {
 		return protocol.Errorf(protocol.CodeInvalidArgs, `the value %.64q is not valid JSON, and no signal was sent: quote a string, as in '"yes"'`, value)
 	}
-	s, err := requestExecution(a, admin.SendSignal, c.Execution, clientwire.ExecutionSignalRequest{Name: c.Name, Value: value, Actor: actorName()})
+	q := clientwire.ExecutionSignalRequest{Name: c.Name, Value: value, ID: c.ID, Replace: c.Replace, Actor: actorName()}
+	s, err := requestExecution(a, admin.SendSignal, c.Execution, q)
 	if err != nil {
 		return err
 	}
-	return a.show(s, func() { a.printf("%s has received the signal %s", s.Execution, c.Name) })
+	return a.show(s, func() {
+		switch {
+		case s.IsDuplicate:
+			a.printf("%s already had the signal %s, so nothing changed; send a further one with a new --id", s.Execution, c.Name)
+		case c.Replace:
+			a.printf("%s has a new value for the signal %s, and runs its message again", s.Execution, c.Name)
+		default:
+			a.printf("%s has received the signal %s", s.Execution, c.Name)
+		}
+	})
 }
 
 type executionCancelCmd struct {

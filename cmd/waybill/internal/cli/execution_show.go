@@ -25,13 +25,13 @@ func (c *executionShowCmd) print(a *app) error {
 	return a.show(s, func() {
 		printExecutionFields(a, &s)
 		writeRoutes(a.stdout, &s)
-		for _, g := range []*grid{durationsGrid(s.Routes), budgetsGrid(s.Routes), signalsGrid(s.Signals), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
+		for _, g := range []*grid{durationsGrid(s.Routes), budgetsGrid(s.Routes), signalsGrid(s.Signals), untakenGrid(s.UntakenSignals), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
 			if g.t.Length() > 0 {
 				a.printf("")
 				g.write(a.stdout)
 			}
 		}
-		if max(len(s.Signals), len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
+		if max(len(s.Signals), len(s.UntakenSignals), len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
 			var remedy string
 			if s.Dead > 0 {
 				remedy = "; list all dead letters with " + a.command("dlq ls --execution "+s.Execution)
@@ -87,6 +87,14 @@ func budgetsGrid(routes []protocol.RouteStatus) *grid {
 		if r := &routes[i]; r.MaxFailed > 0 {
 			g.row(r.Route, r.Failed, r.Skipped, r.MaxFailed)
 		}
+	}
+	return g
+}
+
+func untakenGrid(counts protocol.SignalCounts) *grid {
+	g := newGrid("SIGNAL NOT TAKEN", "COUNT")
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		g.row(name, counts[name])
 	}
 	return g
 }

@@ -69,8 +69,10 @@ type closeInput struct {
 
 // Signal is the body of a request that sends a signal.
 type Signal struct {
-	Name  string          `json:"name" minLength:"1" maxLength:"128" doc:"The signal's name: printable ASCII without spaces."`
-	Value json.RawMessage `json:"value,omitempty" doc:"Any JSON value except null, at most 16 KiB. The default is true."`
+	Name    string          `json:"name" minLength:"1" maxLength:"128" doc:"The signal's name: printable ASCII without spaces."`
+	Value   json.RawMessage `json:"value,omitempty" doc:"Any JSON value except null, at most 16 KiB. The default is true."`
+	ID      string          `json:"id,omitempty" doc:"Distinguishes the signals of one name, at most 256 bytes. A repetition with the same name and id changes nothing."`
+	Replace bool            `json:"replace,omitempty" doc:"Correct the value of the signal with this name and id, whose message is a dead letter or was handed back, and run that message again."`
 }
 
 type signalInput struct {
@@ -96,8 +98,9 @@ func (s executionAPI) register(api huma.API) {
 	}, s.close)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "signal-execution", Method: http.MethodPost, Path: "/executions/{execution}/signal", Tags: tags,
-		Summary:     "Send a signal, which releases the messages that wait for it now or later",
-		Description: "The request is idempotent. It returns CONFLICT if the signal has another value, its wait has timed out, or the execution has ended for good.",
+		Summary: "Send a signal, which the execution keeps until a wait takes it",
+		Description: "A repetition changes nothing, and its reply has `duplicate`. The request returns CONFLICT if the signal has another value, " +
+			"if the execution has ended for good, or if a signal without an id was taken and another message waits for its name.",
 	}, s.signal)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "cancel-execution", Method: http.MethodPost, Path: "/executions/{execution}/cancel", Tags: tags,
@@ -185,7 +188,7 @@ func (s executionAPI) close(ctx context.Context, in *closeInput) (*response[prot
 }
 
 func (s executionAPI) signal(ctx context.Context, in *signalInput) (*response[protocol.ExecutionStatus], error) {
-	q := clientwire.ExecutionSignalRequest{Name: in.Body.Name, Value: in.Body.Value, Actor: actorHTTP}
+	q := clientwire.ExecutionSignalRequest{Name: in.Body.Name, Value: in.Body.Value, ID: in.Body.ID, Replace: in.Body.Replace, Actor: actorHTTP}
 	return respond(admin.SendSignal(ctx, s.nc, in.Execution, q))
 }
 

@@ -301,6 +301,7 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 		"Waybill-Execution":       m.Execution,
 		"Waybill-Route":           m.Route,
 		"Waybill-Topic":           m.Topic,
+		clientwire.HeaderSignal:   m.Signal(),
 	} {
 		if value != "" {
 			r.Header.Set(name, value)

@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
-// waitingFollowUp returns a message for the route "sum" that is held until a signal. Its payload is the signal's name.
+// waitingFollowUp returns a message for the route "sum" that peeks at a signal. Its payload is the signal's name.
 func waitingFollowUp(join, signal string, headers ...string) frame.FollowUp {
 	return heldFollowUp(join, signal, append(headers, clientwire.HeaderSignal, signal)...)
 }
@@ -83,7 +83,7 @@ func (s *suite) signalEarly() {
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
-// signalTimeout checks that a timeout releases a message without a result, and refuses the signal until another wait begins.
+// signalTimeout checks that a timeout releases a message without a result, and that a late signal is kept for the next wait.
 func (s *suite) signalTimeout() {
 	const timeout = 300 * time.Millisecond
 	first, w := s.startForSignals()
@@ -93,12 +93,13 @@ func (s *suite) signalTimeout() {
 	if waited := expired.arrived.Sub(began); waited < timeout-time.Millisecond { // the deadline has whole milliseconds
 		s.Errorf("got the message after %v, want at least %v", waited, timeout)
 	}
-	s.sendSignal(protocol.CodeConflict, "approval", "")
-	expired.emit(waitingFollowUp("1", "approval", clientwire.HeaderSignalTimeout, anHour))
+	s.sendSignal("", "approval", "1")
+	expired.emit(takingFollowUp("1", "approval"))
+	w.expect("approval").wantJoined("sum:1").emit(takingFollowUp("1", "approval", clientwire.HeaderSignalTimeout, anHour))
 	if status := s.awaitSignals(1); status.Signals[0].Deadline.Before(status.StartedAt.Add(time.Hour)) {
 		s.Errorf("got %+v, want a deadline in an hour", status.Signals)
 	}
-	s.sendSignal("", "approval", "")
+	s.postSignal("approval", "second", "")
 	w.expect("approval").wantJoined("sum:true").end(protocol.Acknowledged)
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }

@@ -63,7 +63,7 @@ func IsPublisherHeader(name, value string, own bool) bool {
 		return false
 	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
 		return true
-	case own && name == clientwire.HeaderSkipped:
+	case own && (name == clientwire.HeaderSkipped || name == clientwire.HeaderSignal):
 		return protocol.CheckHeaderValue(name, value) == nil
 	}
 	lower := strings.ToLower(name)

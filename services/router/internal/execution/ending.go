@@ -152,7 +152,9 @@ func (t *Table) reportOutcome(r *run, reason protocol.EndReason, cause string) {
 	m, err := message.Decode(r.OnEnd.Message)
 	if err == nil {
 		m.ID, m.PublishedAt = meshtime.NewID(time.Unix(0, t.Clock.Wall)), t.Clock.Wall
-		m.Body, _ = json.Marshal(protocol.RunEnd{ID: r.id, Outcome: r.State, Reason: reason, Cause: cause, Sequence: r.Outcomes}) //nolint:errchkjson // it has only strings and an integer
+		end := protocol.RunEnd{ID: r.id, Outcome: r.State, Reason: reason, Cause: cause, Sequence: r.Outcomes}
+		_, end.UntakenSignals = t.Signals.Untaken(r.id)
+		m.Body, _ = json.Marshal(end) //nolint:errchkjson // it has only strings and integers
 		err = t.Shard.StoreJob(r.OnEnd.Queue, m)
 	}
 	if err != nil { // ParseEnding rules this out

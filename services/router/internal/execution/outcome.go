@@ -120,6 +120,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 		t.History.end(*r.pipeline, c.usedRoutes())
 	}
 	r.summarizeItems(c)
+	r.UntakenSignals, _ = t.Signals.Untaken(r.id)
 	r.KeepsDeadLetters = c.isTracked && c.hasRedrivable()
 	if c.isTracked && c.total().Skipped > 0 && !r.KeepsDeadLetters {
 		r.SkippedUsage = ledger.EstimateUsage(c.total().Dead, c.deadBytes)
@@ -146,6 +147,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 			c.route(scope.Template(r.Final.Queue)).Held++
 		}
 		t.addSnapshot(&s, c)
+		s.UntakenSignals, _ = t.Signals.Untaken(r.id)
 		usage := t.usageOf(r)
 		s.MemoryBytes, s.StorageBytes = usage.Memory, usage.Storage
 		if s.WaitsFor, _ = t.waitsOf(r); c.isBrokerDown && !r.State.HasEnded() && !slices.Contains(s.WaitsFor, protocol.WaitBroker) {
@@ -181,7 +183,7 @@ func (r *run) minimalStatus() protocol.ExecutionStatus {
 }
 
 func (r *run) addSummary(s *protocol.ExecutionStatus) {
-	s.Finished, s.Failures = true, r.Failures
+	s.Finished, s.Failures, s.UntakenSignals = true, r.Failures, r.UntakenSignals
 	s.Routes = slices.Grow(s.Routes, max(0, len(r.Summary)-1)) // one key is that of the totals
 	for _, name := range slices.Sorted(maps.Keys(r.Summary)) {
 		n := r.Summary[name]

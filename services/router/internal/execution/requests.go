@@ -41,7 +41,12 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	if err := t.skip(ctx, &q); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	isDuplicate, err := t.signal(ctx, &q)
+	if err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
 	status, err := t.await(ctx, q)
+	status.IsDuplicate = isDuplicate
 	if q.Close != nil && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
 		if _, err := t.await(ctx, wire.ExecutionRequest{Execution: q.Execution}); err == nil {
@@ -148,8 +153,6 @@ func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
 	case q.Close != nil:
 		e := t.parseClose(q)
 		return func(r *run) error { return t.close(r, e) }
-	case q.Signal != nil:
-		return func(r *run) error { return t.signal(r, q.Signal) }
 	default:
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -12,31 +13,78 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 )
 
-func (a *API) signal(ctx context.Context, id string, q clientwire.ExecutionSignalRequest) (protocol.ExecutionStatus, error) {
-	value, err := signal.Canonical(q.Value)
-	if err := cmp.Or(wire.CheckSignalName(q.Name), err, shardhost.CheckActor(q.Actor)); err != nil {
+func (a *API) signal(ctx context.Context, id string, q clientwire.ExecutionSignalRequest) (_ protocol.ExecutionStatus, err error) {
+	q.Value, err = signal.Canonical(q.Value)
+	if len(q.ID) > clientwire.MaxSignalIDBytes {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "the id of the signal has %d bytes, which exceeds the limit of %d: send a shorter one, such as a UUID", len(q.ID), clientwire.MaxSignalIDBytes)
+	}
+	if err := cmp.Or(clientwire.CheckSignalNames([]string{q.Name}, protocol.CodeInvalidName), err, shardhost.CheckActor(q.Actor)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	return a.send(ctx, wire.ExecutionRequest{Execution: id, Signal: &clientwire.ExecutionSignalRequest{Name: q.Name, Value: value}})
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Signal: &q, RequestID: mesh.RequestID(ctx)})
 }
 
-// signal stages a signal for r, unless r has it already.
-func (t *Table) signal(r *run, q *clientwire.ExecutionSignalRequest) error {
-	if r.State == "" { // the status reports it
-		return nil
+// signal returns once the signal of q, if it has one, is committed. It reports whether the execution already had it.
+func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplicate bool, err error) {
+	if q.Signal == nil {
+		return false, nil
 	}
-	if isSent, err := t.Signals.IsSent(r.id, q.Name, q.Value); isSent || err != nil {
+	s := &signal.Signal{Execution: q.Execution, Name: q.Signal.Name, ID: q.Signal.ID, Value: q.Signal.Value, RequestID: q.RequestID}
+	if q.Signal.Replace {
+		if isReplaced, err := (&replacement{table: t, request: q, signal: s}).run(ctx); isReplaced || err != nil {
+			return false, err
+		}
+	}
+	var duplicate bool // the shard can set it after ctx has ended
+	if err := t.commitChange(ctx, q, func(r *run) (err error) {
+		duplicate, err = t.stageSignal(r, s, q.Signal.Replace)
+		return err
+	}); err != nil {
+		return false, err
+	}
+	return duplicate, nil
+}
+
+// commitChange calls change with the execution of q, and returns its error once the execution's changes are committed.
+func (t *Table) commitChange(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error) error {
+	var refusal error
+	if err := t.Shard.Call(ctx, func(done func()) {
+		r := t.lookup(q.Execution)
+		if refusal = t.checkOwner(r, q.Sender); refusal == nil {
+			refusal = change(r)
+		}
+		t.awaitCommit(r, done)
+	}); err != nil {
 		return err
 	}
-	if !t.isTracked(r) {
-		return protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and signal %q was not stored: check the id", r.id, r.State, q.Name)
+	return refusal
+}
+
+// stageSignal stages s for r, unless r has it already. A replacement that has found no failed message must be a repetition.
+func (t *Table) stageSignal(r *run, s *signal.Signal, isReplacement bool) (isDuplicate bool, _ error) {
+	isSent, isDuplicate, err := t.Signals.Find(s)
+	switch {
+	case r.State == "":
+		return false, protocol.Errorf(protocol.CodeNotFound, "execution %s has never had a message, or its summary has expired, and %v was not stored: check the id", r.id, s)
+	case isSent:
+		return isDuplicate, nil
+	case isReplacement && t.isTracked(r):
+		return false, protocol.Errorf(protocol.CodeConflict, "no dead letter or handed-back message of execution %s holds %v, so nothing was replaced: "+
+			"use the name and id of the original signal, and check `waybill execution show`", r.id, s)
+	case err != nil && !isReplacement:
+		return false, err
+	case !t.isTracked(r):
+		return false, protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and %v was not stored: check the id", r.id, r.State, s)
 	}
-	if err := t.Signals.Send(r.id, q.Name, q.Value); err != nil {
-		return err
+	if err := t.Signals.Send(s); err != nil {
+		return false, err
 	}
 	t.flush(r)
-	return nil
+	return false, nil
 }
+
+// TakesSignals implements signal.Executions.
+func (t *Table) TakesSignals(id string) bool { return t.lookup(id).TakesSignals }
 
 // addSignals adds the awaited signals to s. Their names may have to be read from the log.
 func (t *Table) addSignals(ctx context.Context, s *protocol.ExecutionStatus) error {

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -305,6 +306,7 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 func (t *Table) open(r *run, application string) {
 	if r.State == "" {
 		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), application
+		r.TakesSignals = t.Ledger.Require(format.SignalQueues) == nil
 	}
 }
 

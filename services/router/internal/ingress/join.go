@@ -2,11 +2,13 @@ package ingress
 
 import (
 	"encoding/binary"
+	"maps"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
@@ -32,7 +34,9 @@ func (joins frameJoins) fill(p *request, r *route, m *nats.Msg, limit PayloadLim
 	if err := p.fill(r, m, limit); err != nil {
 		return err
 	}
-	p.Wait = wait
+	if p.Wait = wait; wait != nil { // the release of the join replaces the names with that of its signal
+		p.Message.Headers = addHeader(p.Message.Headers, clientwire.HeaderSignal, strings.Join(wait.Names, " "))
+	}
 	p.Message.Membership.Join = joins[member]
 	switch {
 	case member != 0 && joins[member] == 0:
@@ -50,22 +54,34 @@ func (joins frameJoins) fill(p *request, r *route, m *nats.Msg, limit PayloadLim
 	return p.checkDeferrable()
 }
 
+// addHeader returns a copy of headers, which may be nil, with one more header.
+func addHeader(headers map[string][]string, name, value string) map[string][]string {
+	all := map[string][]string{name: {value}}
+	maps.Copy(all, headers)
+	return all
+}
+
 // popWait removes the signal headers from h, and returns nil if it has none.
 func popWait(h nats.Header) (wait *publish.Wait, err error) {
 	names, timeouts := popHeader(h, clientwire.HeaderSignal), popHeader(h, clientwire.HeaderSignalTimeout)
-	switch {
-	case len(names)+len(timeouts) == 0:
+	if len(names)+len(timeouts) == 0 {
 		return wait, nil
-	case len(names) != 1 || len(timeouts) > 1:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "a follow-up waits for one signal: send one %s, and at most one %s", clientwire.HeaderSignal, clientwire.HeaderSignalTimeout)
 	}
-	wait = &publish.Wait{Signal: names[0]}
+	modes := popHeader(h, clientwire.HeaderSignalMode)
+	if len(names) != 1 || len(timeouts) > 1 || len(modes) > 1 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "a follow-up has one wait: send one %s, and at most one %s and %s",
+			clientwire.HeaderSignal, clientwire.HeaderSignalTimeout, clientwire.HeaderSignalMode)
+	}
+	wait = &publish.Wait{Names: strings.SplitN(names[0], " ", clientwire.MaxSignalNames+1), Takes: slices.Contains(modes, clientwire.SignalTake)}
+	if len(modes) > 0 && !wait.Takes && modes[0] != clientwire.SignalPeek {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be %s or %s", clientwire.HeaderSignalMode, modes[0], clientwire.SignalTake, clientwire.SignalPeek)
+	}
 	for _, text := range timeouts {
 		if wait.TimeoutMs, err = strconv.ParseInt(text, 10, 64); err != nil || wait.TimeoutMs < 1 || wait.TimeoutMs > protocol.MaxDurationMs {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be from 1 to %d (one year)", clientwire.HeaderSignalTimeout, text, protocol.MaxDurationMs)
 		}
 	}
-	return wait, wire.CheckSignalName(wait.Signal)
+	return wait, clientwire.CheckSignalNames(wait.Names, protocol.CodeInvalidName)
 }
 
 // popJoinNumber removes a join header from h and returns its value, or 0 if there is none.

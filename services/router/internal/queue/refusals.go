@@ -195,6 +195,14 @@ func (r *Refusals) Decoded(e *broker.Entry, c *Consumer) {
 	r.forget(e)
 }
 
+// Reoffer offers e to every consumer again, because what they could not decode has changed.
+func (r *Refusals) Reoffer(e *broker.Entry) {
+	if m := r.lookup(e); m != nil {
+		m.refusedBy.SetInt64(0)
+		r.invalidate()
+	}
+}
+
 // forget drops the state of e, if it has any.
 func (r *Refusals) forget(e *broker.Entry) {
 	if r.lookup(e) == nil {

@@ -54,7 +54,7 @@ func (sh *shard) wireExecutions() {
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users, History: &sh.env.RouteHistory,
 	}
-	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions}
+	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions, Joins: &sh.joins}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,

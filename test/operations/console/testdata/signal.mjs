@@ -15,12 +15,19 @@ await run(async (page) => {
   await see(card('Stages'), 'Failure budget: 0 of 10');
   await inspect(page, 'run-signal');
 
-  await click(card('Awaited signals').getByRole('row', { name: 'approval' }), 'Send');
-  await dialog.getByLabel('Value').fill('yes');
+  const awaited = card('Awaited signals').getByRole('row', { name: 'approval' });
+  await click(awaited, 'Send');
+  await dialog.getByRole('textbox', { name: /^Name/ }).fill('aproval');
+  await confirm(page, 'Send signal');
+  await see(card('Signals not taken'), 'aproval');
+  await inspect(page, 'run-signal-untaken');
+
+  await click(awaited, 'Send');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('yes');
   await click(dialog, 'Send signal');
   await see(dialog, 'not valid JSON');
   await inspect(page, 'run-signal-dialog');
-  await dialog.getByLabel('Value').fill('{"reviewer": 9007199254740993}');
+  await dialog.getByRole('textbox', { name: 'Value' }).fill('{"reviewer": 9007199254740993}');
   await confirm(page, 'Send signal');
   await see(card('Result'), '9007199254740993');
 });

@@ -333,7 +333,7 @@ func (em *Emitter) check(b *batch) (int, error) {
 func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, err error) {
 	if isHeld(p) {
 		size, err = em.Joins.CheckHold(p.Route.Queue, &p.Message)
-		return size + signal.WaitSize(&p.Request), err
+		return size + signal.WaitSize(&p.Request), cmp.Or(err, em.Executions.Signals.CheckWait(p.Wait))
 	}
 	return em.Stager.CheckFollowUp(p)
 }

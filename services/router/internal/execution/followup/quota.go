@@ -51,7 +51,9 @@ func (em *Emitter) changeOf(b *batch) room.Change {
 			c.Records = c.Records.Add(ledger.RecordOnce.EstimateUsage(0))
 		}
 		if p.Wait != nil {
-			c.Records = c.Records.Add(ledger.RecordWait.EstimateUsage(0))
+			for range p.Wait.Names {
+				c.Records = c.Records.Add(ledger.RecordWait.EstimateUsage(0))
+			}
 		}
 	}
 	return c

@@ -148,6 +148,7 @@ func (t *Table) onLoaded(j *join, m *message.Message, err error) {
 // release replaces j's held message with m, a copy, in one commit.
 func (t *Table) release(j *join, m message.Message) (err error) {
 	t.setHeaders(j, &m)
+	j.nameSignal(m.Headers)
 	m.PublishedAt = t.Clock.Wall
 	t.Ledger.Atomically(int(m.Size())+releaseOverhead, func() {
 		if err = t.Shard.Release(j.queue, &m); err != nil {

@@ -83,6 +83,7 @@ type join struct {
 
 	pending queueCounts // members that have neither finished nor failed
 	waits   int         // awaited signals
+	signal  uint32      // the position, from 1, of the signal that has arrived among the awaited names; otherwise 0
 	failed  int64
 	skipped int64 // includes the inner joins that were released
 
@@ -129,6 +130,8 @@ type entry struct {
 	queue string
 	kind  ledger.RecordKind // 0 for a message
 	value int64
+	// generation is ledger.Record.Generation.
+	generation uint32
 }
 
 // Open counts the ledger's entries. It must be called before any entry is added or removed.
@@ -147,12 +150,12 @@ func (t *Table) Open() {
 }
 
 func (t *Table) describe(e *ledger.Entry) entry {
-	return entry{t.Ledger.Membership(e), e.Queue.Name, e.RecordKind(), e.Due}
+	return entry{t.Ledger.Membership(e), e.Queue.Name, e.RecordKind(), e.Due, e.Generation}
 }
 
 // Entering implements ledger.Observer.
 func (t *Table) Entering(m *message.Message, meta *message.Meta) {
-	t.count(entry{m.Membership, meta.Queue, ledger.RecordKind(meta.RecordKind), meta.Due}, 1)
+	t.count(entry{m.Membership, meta.Queue, ledger.RecordKind(meta.RecordKind), meta.Due, meta.Generation}, 1)
 }
 
 // Leaving implements ledger.Observer.
@@ -194,6 +197,7 @@ func (j *join) countMember(e entry, sign int) {
 	case ledger.RecordResult:
 		j.records += sign
 		j.resultCount += sign
+		j.signal = max(j.signal, e.generation)
 	case ledger.RecordSkipCount:
 		j.records += sign
 		j.skipped += int64(sign) * e.value

@@ -1,16 +1,25 @@
-// Package signal stores the signals of executions, and finishes the members of joins that wait for them
+// Package signal queues the signals of executions, and finishes the members of joins that wait for them
 // (docs/decisions/0083-signals.md).
 //
-// A wait is a ledger record that is a member of its join. One commit replaces it with a result that holds the signal's
-// value, or with a record of its timeout. The id of a wait and of a signal's records is a hash of the signal's name.
+// All state is in ledger records:
+//
+//	Kind          ID                    Value               Generation         Ends with
+//	RecordSignal  hash of name and id   hash of the value   request, wasRead   the execution's summary
+//	RecordValue   hash of the name      hash of the id                         the wait that takes it
+//	RecordWait    hash of the name      deadline            see waitFlags      its signal or timeout
+//	RecordResult  hash of the name      hash of the id      position of name   the join's message
+//
+// A wait has one record for each name, and is a member of its join. One commit replaces these records with a result that
+// holds the signal's value, and deletes the value if the wait takes it.
 package signal
 
 import (
-	"cmp"
 	"crypto/sha256"
-	"errors"
+	"encoding/binary"
 	"log/slog"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -19,7 +28,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
@@ -31,7 +39,8 @@ const (
 	retryDelay = int64(200 * time.Millisecond)
 	// recordOverhead is an upper bound on the size of a record, excluding its queue and body.
 	recordOverhead = 256
-	// signalRoute completes the name under which a value is stored. It does not affect a queue of that name.
+	// signalRoute completes the name under which a signal is stored. It does not affect a queue of that name. If the
+	// execution takes signals, a slash and the signal's name follow it in the record of a value, and so stay in memory.
 	signalRoute = "signal"
 )
 
@@ -43,10 +52,15 @@ type Table struct {
 	Reader     *shardhost.Reader
 	Quotas     Quotas
 	Executions Executions
+	Joins      Joins
 
-	signals map[key]*state
-	waiters map[string]*waiter // by execution
-	alarms  clock.Alarms[*ledger.Entry]
+	signals  map[key]*state // by name and id
+	inboxes  map[key]*inbox // by name
+	runs     map[string]*run
+	siblings map[joinKey][]*ledger.Entry // the committed records of each wait that has several
+
+	matches  clock.Alarms[*inbox]
+	timeouts clock.Alarms[*ledger.Entry] // by the first record of a wait
 }
 
 // Quotas is the part of staging.Admission that a Table uses.
@@ -57,13 +71,21 @@ type Quotas interface {
 // Executions is the part of execution.Table that a Table uses.
 type Executions interface {
 	UserOf(execution string) string
+	// TakesSignals returns wire.ExecutionRecord.TakesSignals.
+	TakesSignals(execution string) bool
 	// AdmitRecords returns QUOTA_EXCEEDED unless a queue's execution may grow by the given amount.
 	AdmitRecords(queueName string, growth wire.Usage) error
 }
 
-// waiter describes an execution that has waits.
-type waiter struct {
-	waits int64
+// Joins is the part of join.Table that a Table uses.
+type Joins interface {
+	DeleteResult(e *ledger.Entry)
+}
+
+// run describes an execution that has waits or untaken signals. It includes uncommitted records.
+type run struct {
+	waits   int64
+	untaken map[string]int64 // by name
 	// refusedUntil is when a copy of a value is tried again, after the quotas have refused one.
 	refusedUntil int64
 }
@@ -80,70 +102,123 @@ func keyOf(execution, name string) key {
 
 func keyOfRecord(e *ledger.Entry) key { return key{scope.ExecutionOf(e.Queue.Name), e.ID} }
 
-// state describes one signal. Its digest and counts include uncommitted records.
-type state struct {
-	digest   int64 // of its value; 0 if it was not sent
-	timeouts int
-	waits    int
-
-	value   *ledger.Entry              // nil until it is committed
-	waiting map[*ledger.Entry]struct{} // the committed waits
+// withID returns the key of a signal, given that of its name. idHash is 0 if the signal has no id.
+func (k key) withID(idHash int64) key {
+	binary.BigEndian.PutUint64(k.id[:], binary.BigEndian.Uint64(k.id[:])^uint64(idHash))
+	return k
 }
+
+// state describes one signal. It includes uncommitted records.
+type state struct {
+	digest  int64  // of its value; 0 while it has no RecordSignal
+	flags   uint32 // the Generation of that record
+	record  *ledger.Entry
+	values  int    // 1 until it is taken
+	name    string // empty unless it can be taken
+	counted bool   // in run.untaken
+}
+
+// wasRead is the lowest bit of state.flags. The others are a hash of the request that has stored the signal.
+const wasRead = 1
 
 // Open indexes the ledger's records. It must be called before any is added or removed.
 func (t *Table) Open() {
-	t.signals, t.waiters = make(map[key]*state), make(map[string]*waiter)
+	t.signals, t.inboxes, t.runs = make(map[key]*state), make(map[key]*inbox), make(map[string]*run)
+	t.siblings = make(map[joinKey][]*ledger.Entry)
 	for e := range t.Ledger.Records() {
-		t.count(e.RecordKind(), e.Queue.Name, e.ID, e.Due, 1)
+		t.count(recordOf(e), e.ID, 1)
 		t.index(e)
 	}
 	t.Ledger.Observe(t)
 }
 
+func recordOf(e *ledger.Entry) ledger.Record {
+	return ledger.Record{Kind: e.RecordKind(), Queue: e.Queue.Name, Owner: e.Publisher(), Value: e.Due, Generation: e.Generation}
+}
+
 // Entering implements ledger.Observer.
 func (t *Table) Entering(m *message.Message, meta *message.Meta) {
-	t.count(ledger.RecordKind(meta.RecordKind), meta.Queue, m.ID, meta.Due, 1)
+	if meta.RecordKind != 0 {
+		t.count(ledger.Record{Kind: ledger.RecordKind(meta.RecordKind), Queue: meta.Queue, Value: meta.Due, Generation: meta.Generation}, m.ID, 1)
+	}
 }
 
 // Leaving implements ledger.Observer.
 func (t *Table) Leaving(e *ledger.Entry, _ ledger.Departure) {
 	if e.RecordKind() == ledger.RecordWait {
-		delete(t.signals[keyOfRecord(e)].waiting, e)
-		t.alarms.Remove(e)
-	} else if e.RecordKind() == ledger.RecordValue && t.signals[keyOfRecord(e)] != nil {
-		t.signals[keyOfRecord(e)].value = nil
+		t.timeouts.Remove(e)
+		delete(t.siblings, t.joinOf(e))
+		t.wake(t.inboxes[keyOfRecord(e)])
 	}
-	t.count(e.RecordKind(), e.Queue.Name, e.ID, e.Due, -1)
+	if e.IsRecord() {
+		t.count(recordOf(e), e.ID, -1)
+	}
 }
 
-// count adds (sign 1) or removes (sign -1) an entry, if it is a record of this package.
-func (t *Table) count(kind ledger.RecordKind, queueName string, id protocol.MessageID, value int64, sign int) {
-	if kind != ledger.RecordSignal && kind != ledger.RecordWait {
+// count adds (sign 1) or removes (sign -1) a record, if it belongs to this package.
+func (t *Table) count(r ledger.Record, id protocol.MessageID, sign int) {
+	if r.Kind != ledger.RecordWait && r.Kind != ledger.RecordValue && (r.Kind != ledger.RecordSignal || r.Value == 0) {
 		return
 	}
-	k := key{scope.ExecutionOf(queueName), id}
+	k := key{scope.ExecutionOf(r.Queue), id}
+	switch r.Kind {
+	case ledger.RecordWait:
+		t.countInInbox(k, 0, sign)
+		t.editRun(k.execution, func(x *run) { x.waits += int64(sign) })
+	case ledger.RecordValue:
+		t.countInInbox(k, sign, 0)
+		t.editSignal(k.withID(r.Value), func(s *state) {
+			_, s.name, _ = strings.Cut(scope.Template(r.Queue), "/")
+			s.values += sign
+		})
+	default:
+		t.editSignal(k, func(s *state) {
+			if s.digest, s.flags, s.record = r.Value, r.Generation, nil; sign < 0 {
+				s.digest = 0
+			}
+		})
+	}
+}
+
+// editSignal changes the state of a signal, which it creates and deletes as needed.
+func (t *Table) editSignal(k key, edit func(*state)) {
 	s := t.signals[k]
 	if s == nil {
 		s = new(state)
 		t.signals[k] = s
 	}
-	switch {
-	case kind == ledger.RecordWait:
-		s.waits += sign
-		w := cmp.Or(t.waiters[k.execution], new(waiter))
-		t.waiters[k.execution] = w
-		if w.waits += int64(sign); w.waits == 0 {
-			delete(t.waiters, k.execution)
-		}
-	case value == 0:
-		s.timeouts += sign
-	case sign > 0:
-		s.digest = value
-	default:
-		s.digest = 0
+	edit(s)
+	if isUntaken := s.values > 0 && s.name != "" && s.flags&wasRead == 0; isUntaken != s.counted {
+		s.counted = isUntaken
+		t.editRun(k.execution, func(x *run) { x.countUntaken(s.name, isUntaken) })
 	}
-	if s.digest == 0 && s.timeouts+s.waits == 0 {
+	if s.digest == 0 && s.values == 0 {
 		delete(t.signals, k)
+	}
+}
+
+// editRun is like editSignal for an execution.
+func (t *Table) editRun(execution string, edit func(*run)) {
+	x := t.runs[execution]
+	if x == nil {
+		x = new(run)
+		t.runs[execution] = x
+	}
+	if edit(x); x.waits == 0 && len(x.untaken) == 0 {
+		delete(t.runs, execution)
+	}
+}
+
+func (x *run) countUntaken(name string, isAdded bool) {
+	switch {
+	case isAdded && x.untaken == nil:
+		x.untaken = map[string]int64{name: 1}
+	case isAdded:
+		x.untaken[name]++
+	case x.untaken[name] == 1:
+		delete(x.untaken, name)
+	default:
+		x.untaken[name]--
 	}
 }
 
@@ -154,179 +229,48 @@ func (t *Table) Committed(c *ledger.Commit) {
 	}
 }
 
-// index sets the alarms that follow from a committed record, and reports whether that is a wait or a value.
+// index adds a committed record that is already counted, and reports whether its content is worth caching.
 func (t *Table) index(e *ledger.Entry) bool {
 	switch kind := e.RecordKind(); {
 	case kind == ledger.RecordWait:
-		s := t.signals[keyOfRecord(e)]
-		if s.waiting == nil {
-			s.waiting = make(map[*ledger.Entry]struct{})
-		}
-		if s.waiting[e] = (struct{}{}); s.value != nil {
-			t.alarms.Set(e, t.Clock.Now)
-		} else if e.Due > 0 {
-			t.alarms.Set(e, t.Clock.Now+e.Due-t.Clock.Wall)
-		}
-	case kind == ledger.RecordValue && t.signals[keyOfRecord(e)] != nil:
-		s := t.signals[keyOfRecord(e)]
-		s.value = e
-		for wait := range s.waiting {
-			t.alarms.Set(wait, t.Clock.Now)
-		}
-	default:
-		return false
+		t.indexWait(e)
+		return true
+	case kind == ledger.RecordValue:
+		in := t.inboxes[keyOfRecord(e)]
+		in.values.push(e, in.valueCount)
+		t.wake(in)
+		return true
+	case kind == ledger.RecordSignal && e.Due != 0:
+		t.signals[keyOfRecord(e)].record = e
 	}
-	return true
+	return false
 }
 
-// Waits returns the number of an execution's messages that wait for a signal.
+// Waits returns the number of signals for which an execution's messages wait.
 func (t *Table) Waits(execution string) int64 {
-	if w := t.waiters[execution]; w != nil {
-		return w.waits
+	if x := t.runs[execution]; x != nil {
+		return x.waits
 	}
 	return 0
 }
 
 // AwaitsRoom reports whether the quotas keep an execution's messages waiting for a signal that has arrived.
 func (t *Table) AwaitsRoom(execution string) bool {
-	w := t.waiters[execution]
-	return w != nil && w.refusedUntil != 0 && t.Clock.Now < w.refusedUntil+retryDelay
+	x := t.runs[execution]
+	return x != nil && x.refusedUntil != 0 && t.Clock.Now < x.refusedUntil+retryDelay
 }
 
-// WaitSize returns an upper bound on the bytes that Await stages for p.
-func WaitSize(p *publish.Request) int {
-	if p.Wait == nil {
-		return 0
+// Untaken returns protocol.ExecutionStatus.UntakenSignals, and the total for all names.
+func (t *Table) Untaken(execution string) (first protocol.SignalCounts, total int64) {
+	x := t.runs[execution]
+	if x == nil || len(x.untaken) == 0 {
+		return nil, 0
 	}
-	return recordOverhead + len(p.Route.Queue) + len(p.Wait.Signal)
-}
-
-// Await stages the wait of p, the message of a join, if it has one. p must be held in the same commit.
-func (t *Table) Await(p *publish.Request) error {
-	if p.Wait == nil {
-		return nil
-	}
-	wait := ledger.Record{Kind: ledger.RecordWait, Queue: p.Route.Queue, Owner: p.Message.Account()}
-	if p.Wait.TimeoutMs > 0 {
-		wait.Value = t.Clock.Wall + p.Wait.TimeoutMs*int64(time.Millisecond)
-	}
-	return t.Ledger.StoreRecord(wait, &message.Message{
-		ID: keyOf("", p.Wait.Signal).id, Body: []byte(p.Wait.Signal), Membership: message.Membership{Join: p.Message.Membership.Consumes},
-	})
-}
-
-// IsSent reports whether an execution has a signal with the given canonical value. It returns CONFLICT if the signal has
-// another value, or if it comes too late.
-func (t *Table) IsSent(execution, name string, value []byte) (bool, error) {
-	switch s := t.signals[keyOf(execution, name)]; {
-	case s == nil, s.digest == 0 && s.waits > 0:
-		return false, nil
-	case s.digest == 0:
-		return false, protocol.Errorf(protocol.CodeConflict, "the wait of execution %s for signal %q has timed out, and the signal was not stored: check `waybill execution show`", execution, name)
-	case s.digest != digestOf(value):
-		return false, protocol.Errorf(protocol.CodeConflict, "execution %s already has signal %q with another value, which it keeps: use another name for a further signal", execution, name)
-	default:
-		return true, nil
-	}
-}
-
-// Send stages a signal for which IsSent has returned false. An awaited one needs no room of its execution, which it lets finish.
-// The value is a record of its own, because only its hash is kept with the execution's summary.
-func (t *Table) Send(execution, name string, value []byte) (err error) {
-	k, user, size := keyOf(execution, name), t.Executions.UserOf(execution), int64(len(value))
-	queueName := scope.ScopedName(execution, signalRoute)
-	if err = t.Quotas.CheckRecord(user, size); err == nil && t.signals[k] == nil {
-		err = t.Executions.AdmitRecords(queueName, ledger.RecordSignal.EstimateUsage(0).Add(ledger.RecordValue.EstimateUsage(size)))
-	}
-	if err != nil {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "signal %q was not stored: %s", name, protocol.AsError(err).Message)
-	}
-	t.Ledger.Atomically(2*(recordOverhead+len(queueName))+len(value), func() {
-		err = errors.Join(
-			t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordSignal, Queue: queueName, Value: digestOf(value)}, &message.Message{ID: k.id, Publisher: user}),
-			t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordValue, Queue: queueName}, &message.Message{ID: k.id, Body: value, Publisher: user}))
-	})
-	return err
-}
-
-// Tick finishes the waits whose signal has arrived or whose timeout has passed.
-func (t *Table) Tick() {
-	for range maxStepsPerTick {
-		wait, isDue := t.alarms.TakeDue(t.Clock.Now)
-		if !isDue {
-			return
-		}
-		switch s := t.signals[keyOfRecord(wait)]; {
-		case s.value != nil && t.Clock.Now < t.waiterOf(wait).refusedUntil:
-			t.alarms.Set(wait, t.waiterOf(wait).refusedUntil)
-		case s.value != nil:
-			t.Reader.LoadOne(t.Ledger, s.value, func(m *message.Message, _ *message.Meta) { t.deliver(wait, m) })
-		case s.digest != 0: // the commit of the value sets another alarm
-		case s.timeouts > 0:
-			t.Ledger.DeleteRecord(wait)
-			t.Ledger.Flush()
-		default:
-			t.replace(wait, ledger.RecordSignal, &message.Message{ID: wait.ID})
+	first = make(protocol.SignalCounts)
+	for _, name := range slices.Sorted(maps.Keys(x.untaken)) {
+		if total += x.untaken[name]; len(first) < protocol.MaxStatusItems {
+			first[name] = x.untaken[name]
 		}
 	}
-}
-
-// NextDeadline returns when Tick must run next.
-func (t *Table) NextDeadline() int64 { return t.alarms.Next() }
-
-// deliver replaces a wait with a copy of its signal's value, which is nil if it could not be read.
-func (t *Table) deliver(wait *ledger.Entry, value *message.Message) {
-	switch {
-	case wait.IsLeaving():
-	case value == nil, t.Ledger.Backlog() > maxBacklog:
-		t.alarms.Set(wait, t.Clock.Now+retryDelay)
-	case !t.hasRoom(wait, value):
-		t.waiterOf(wait).refusedUntil = t.Clock.Now + retryDelay
-		t.alarms.Set(wait, t.Clock.Now+retryDelay)
-	default:
-		t.replace(wait, ledger.RecordResult, &message.Message{ID: wait.ID, Body: value.Body, Membership: t.Ledger.Membership(wait)})
-	}
-}
-
-func (t *Table) waiterOf(wait *ledger.Entry) *waiter {
-	return t.waiters[scope.ExecutionOf(wait.Queue.Name)]
-}
-
-// hasRoom reports whether a copy of a value may replace a wait. The copy needs less memory, and a small one no more storage.
-func (t *Table) hasRoom(wait *ledger.Entry, value *message.Message) bool {
-	growth := int64(len(value.Body)) - int64(wait.Size)
-	return growth <= 0 || t.Quotas.CheckRecord(value.Publisher, growth) == nil && t.Executions.AdmitRecords(wait.Queue.Name, wire.Usage{Storage: growth}) == nil
-}
-
-// replace stages a record with the content m in place of a wait, in one commit.
-func (t *Table) replace(wait *ledger.Entry, kind ledger.RecordKind, m *message.Message) {
-	t.Ledger.Atomically(recordOverhead+len(wait.Queue.Name)+len(m.Body), func() {
-		if err := t.Ledger.StoreRecord(ledger.Record{Kind: kind, Queue: wait.Queue.Name, Owner: wait.Publisher()}, m); err != nil {
-			t.Log.Error("failed to finish the wait for a signal", "queue", wait.Queue.Name, "error", err)
-			t.alarms.Set(wait, t.Clock.Now+retryDelay)
-			return
-		}
-		t.Ledger.DeleteRecord(wait)
-	})
-}
-
-// Describe passes protocol.ExecutionStatus.Signals to done, after it has read their names.
-func (t *Table) Describe(execution string, done func([]protocol.AwaitedSignal)) {
-	waits := t.Ledger.RecordsOf(execution, ledger.RecordWait)
-	var all []protocol.AwaitedSignal
-	t.Reader.Load(t.Ledger, slices.Clone(waits[:min(len(waits), protocol.MaxStatusItems)]), func(_ int, e *ledger.Entry, m *message.Message, _ message.Meta, _ error) {
-		if m == nil || e.IsLeaving() || t.signals[keyOfRecord(e)].digest != 0 {
-			return
-		}
-		awaited := protocol.AwaitedSignal{Name: string(m.Body), Route: scope.Template(e.Queue.Name)}
-		if e.Due > 0 {
-			awaited.Deadline = time.Unix(0, e.Due).UTC().Truncate(time.Millisecond)
-		}
-		all = append(all, awaited)
-	}, func() {
-		slices.SortFunc(all, func(a, b protocol.AwaitedSignal) int {
-			return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Route, b.Route))
-		})
-		done(all)
-	})
+	return first, total
 }

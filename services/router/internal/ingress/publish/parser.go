@@ -28,8 +28,9 @@ func (e Ending) Size() (size int64) {
 	return size
 }
 
-// Wait describes the signal for which the message of a join waits.
+// Wait describes the signals for the first of which the message of a join waits.
 type Wait struct {
-	Signal    string
+	Names     []string
+	Takes     bool  // see clientwire.SignalTake
 	TimeoutMs int64 // 0 means no limit
 }

@@ -17,20 +17,24 @@ const stageName = (item) => h('span.badges', item.route, item.final && badge('Fi
 const canSkip = (item) => !item.skipped && !item.final;
 const canRedrive = (item) => !item.skipped && item.kind === 'dead';
 
-/** Opens the dialog that sends a signal. A signal that no message awaits yet is kept. */
+/** Opens the dialog that sends a signal. A signal that no message awaits yet is kept. A repetition changes nothing. */
 export function signalDialog({ execution }, awaited = '') {
   openDialog({
     title: `Send a signal to ${execution}`,
     content: [
       field('Name', h('input', { name: 'name', value: awaited, required: true, autocomplete: 'off', spellcheck: 'false' })),
-      field('Value', h('textarea.short', { name: 'value', required: true, spellcheck: 'false' }, 'true'), 'Any JSON except null. It cannot be changed later.'),
+      field('Value', h('textarea.short', { name: 'value', required: true, spellcheck: 'false' }, 'true'), 'Any JSON except null.'),
+      field('Id', h('input', { name: 'id', autocomplete: 'off', spellcheck: 'false' }), 'Optional. A further signal with the same name needs its own id.'),
+      h('label.checkbox', h('input', { type: 'checkbox', name: 'replace' }), 'Replace the value of a signal whose message has failed'),
     ],
     confirm: 'Send signal',
-    submit: async ({ name, value }) => {
+    submit: async ({ name, value, id, replace }) => {
       // The value is passed as text, because parsing it would round large numbers.
       if (!isJSON(value)) throw new APIError('INVALID_ARGS', 'The value is not valid JSON. Put a string in double quotes.');
-      await post(`/executions/${encodeURIComponent(execution)}/signal`, `{"name":${JSON.stringify(name)},"value":${value}}`);
-      return `Sent the signal ${name}`;
+      const fields = JSON.stringify({ name, id: id || undefined, replace: replace ? true : undefined });
+      const status = await post(`/executions/${encodeURIComponent(execution)}/signal`, `${fields.slice(0, -1)},"value":${value}}`);
+      if (status.duplicate) return `${execution} already had the signal ${name}, so nothing changed`;
+      return `${replace ? 'Replaced' : 'Sent'} the signal ${name}`;
     },
   });
 }
@@ -46,6 +50,18 @@ export function signalsCard(e) {
       { name: 'Releases', style: 'main', cell: (s) => s.route },
       { name: 'Timeout', cell: (s) => (s.deadline ? time(s.deadline) : h('span.muted', 'None')) },
       { name: 'Actions', style: 'buttons', cell: (s) => action('Send', () => signalDialog(e, s.name), { style: 'primary' }) },
+    ],
+  }));
+}
+
+export function untakenSignalsCard(e) {
+  if (!e.untaken_signals) return null;
+  return card({ title: 'Signals not taken', note: 'No wait has taken them. Check their names.' }, table({
+    rows: Object.entries(e.untaken_signals),
+    key: ([name]) => name,
+    columns: [
+      { name: 'Signal', style: 'main', cell: ([name]) => h('span.mono', name) },
+      { name: 'Count', style: 'number', cell: ([, n]) => count(n) },
     ],
   }));
 }

@@ -9,7 +9,7 @@ import { href, navigate } from '../lib/route.js';
 import { stageOrder } from '../lib/stages.js';
 import { numberColumn, table } from '../lib/table.js';
 import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
-import { failuresCard, joinsCard, signalDialog, signalsCard } from './execution-items.js';
+import { failuresCard, joinsCard, signalDialog, signalsCard, untakenSignalsCard } from './execution-items.js';
 import { payloadsView } from './execution-payloads.js';
 import { elapsed, executionBadges, hasExpired, pending, total } from './executions.js';
 import { traceLink } from './message.js';
@@ -51,7 +51,7 @@ export function executionPage({ id, signal }) {
     return [
       h('div.notices', executionNotices(e)),
       executionTiles(e, speed('')),
-      h('div.stack', signalsCard(e), failuresCard(e), joinsCard(e)),
+      h('div.stack', signalsCard(e), untakenSignalsCard(e), failuresCard(e), joinsCard(e)),
       payloads.element,
       stagesCard(e, speed, view.clientWidth - 2),
     ];
