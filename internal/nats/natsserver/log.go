@@ -56,6 +56,9 @@ const healthCheckMarker = "health check"
 // The server even includes the client's name and input in the format string.
 const clientMarker = " - cid:"
 
+// routeMarker appears in every message about one route.
+const routeMarker = " - rid:"
+
 // routineWarnings are the prefixes of warnings that a cluster node logs at a normal start or stop.
 var routineWarnings = []string{
 	"Plaintext passwords detected", // the random password from addSystemUser
@@ -113,6 +116,9 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 	if strings.HasPrefix(format, newReplicaFormat) || strings.Contains(strings.ToLower(text), healthCheckMarker) ||
 		slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
 		level = slog.LevelDebug
+	}
+	if strings.Contains(text, routeMarker) && strings.Contains(text, server.ErrAuthentication.Error()) {
+		level = slog.LevelDebug // routeGuard logs the refusals that matter, with their cause
 	}
 	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
 		log = l.clients

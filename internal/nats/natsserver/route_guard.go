@@ -83,6 +83,10 @@ func (g *routeGuard) admit(storageID string, from net.Addr) bool {
 	if storageID == "" {
 		return false
 	}
+	// The other node may have created this cluster's mesh since the last read.
+	for deadline := time.Now().Add(probeTimeout / 2); g.isMeshless.Load() && time.Now().Before(deadline); {
+		time.Sleep(waitPollInterval)
+	}
 	if !g.isMeshless.Load() {
 		g.current.CompareAndSwap(nil, &storageID)
 	}
@@ -145,7 +149,7 @@ func (g *routeGuard) learn(ctx context.Context, nc *nats.Conn, dir string) {
 		if err == nil {
 			g.current.Store(&record.StorageID)
 		}
-		g.isMeshless.Store(protocol.CodeOf(err) == protocol.CodeNotFound)
+		g.isMeshless.Store(protocol.CodeOf(err) == protocol.CodeNotFound && g.current.Load() == nil)
 		return record, err
 	}
 	for id, isRunning := g.initial, true; isRunning; isRunning = mesh.Sleep(ctx, storageIDRecheck) {

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/url"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -73,7 +74,6 @@ func TestRouteGuard_ChecksNodeThatWasNeverRestarted(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		acceptor, dialer string
-		isMeshless       bool
 		adjustDialer     func(*server.Options)
 		want             bool
 	}{
@@ -83,14 +83,12 @@ func TestRouteGuard_ChecksNodeThatWasNeverRestarted(t *testing.T) {
 		"new cluster":             {want: true},
 		"reused address":          {dialer: "b"},
 		"replaced node":           {adjustDialer: present(url.User("b")), want: true},
-		"cluster without a mesh":  {isMeshless: true, adjustDialer: present(url.User("b"))},
 		"address without a node":  {acceptor: "a", adjustDialer: present(url.UserPassword(unknownStorage, "127.0.0.1:0"))},
 		"node of the old release": {acceptor: "a", dialer: "a", adjustDialer: present(url.User(unknownStorage)), want: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			acceptor := newGuardedNode(t, c.acceptor)
-			acceptor.isMeshless.Store(c.isMeshless)
 			acceptor.start(t, nil)
 			newGuardedNode(t, c.dialer).start(t, c.adjustDialer, acceptor)
 			if got := <-acceptor.verdicts; got != c.want {
@@ -98,6 +96,23 @@ func TestRouteGuard_ChecksNodeThatWasNeverRestarted(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRouteGuard_ClusterWithoutMeshAdmitsOnlyIDThatItThenReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newRouteGuard(&identity{}, &Cluster{}, slog.New(slog.DiscardHandler))
+		g.isMeshless.Store(true)
+		if g.admit("b", &net.TCPAddr{}) {
+			t.Error("got an admission of another cluster, want a refusal")
+		}
+		time.AfterFunc(storageIDInterval, func() {
+			g.current.Store(new("a"))
+			g.isMeshless.Store(false)
+		})
+		if !g.admit("a", &net.TCPAddr{}) {
+			t.Error("got a refusal of the node that has just created the mesh, want an admission")
+		}
+	})
 }
 
 func TestRouteGuard_FindsNodeWithUnusableAddressAmongPeers(t *testing.T) {
