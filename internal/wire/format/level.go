@@ -4,7 +4,8 @@ package format
 const (
 	// Newest is the highest level that this build reads and writes. A new mesh starts at this level.
 	Newest Level = 7
-	// Oldest is the lowest level of a mesh that this build can join, and of a backup that it can restore.
+	// Oldest is the lowest level of a mesh that this build can join, and of a backup that it can restore. It is the
+	// level of the first release, and never changes.
 	Oldest Level = 6
 )
 
