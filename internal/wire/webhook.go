@@ -1,13 +1,31 @@
 package wire
 
 import (
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // DefaultWebhookTimeoutMs is the time limit of one call of a webhook.
 const DefaultWebhookTimeoutMs = 30000
+
+// WebhookRetryPeriod is how long after its first failure a webhook's message is retried, unless max_retries is set.
+const WebhookRetryPeriod = 24 * time.Hour
+
+// WebhookPrefix, followed by a webhook's name, is the name of its subscription and of its default consumer group.
+const WebhookPrefix = "webhook:"
+
+// IsWebhook reports whether s has the name of a webhook's subscription. Other subscriptions are by default named after
+// their route or topic, which does not count.
+func (s *Subscription) IsWebhook() bool {
+	name := s.Name
+	if s.Execution != "" {
+		name = strings.TrimSuffix(name, scope.SubscriptionName("", s.Execution))
+	}
+	return strings.HasPrefix(name, WebhookPrefix) && (name != s.Topic || name == s.Group)
+}
 
 // WebhookOverlap is how long calls are signed with both the old and the new secret after a
 // rotation.

@@ -22,7 +22,6 @@ const (
 	KeptSubscribers  Feature = "kept-subscribers"
 	KeptDeclarations Feature = "kept-declarations"
 	UniqueSuccessors Feature = "unique-successors"
-	WebhookRetries   Feature = "webhook-retries"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -34,5 +33,4 @@ var features = []Requirement{
 	{KeptSubscribers, 7, "A subscriber with a stable name receives its topic while it is offline"},
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
-	{WebhookRetries, 7, "A webhook is retried for a day"},
 }

@@ -103,7 +103,7 @@ func TestWebhook_ReceivesSignedMessage(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"webhook-id": id, protocol.HeaderMessageID: id, protocol.HeaderAttempt: "1", "content-type": "text/x", "Waybill-Header-colour": "blue",
-		"Waybill-Execution": "e", "Waybill-Route": "r", "Waybill-Webhook": "w", protocol.HeaderMaxRetries: "3", "Authorization": "",
+		"Waybill-Execution": "e", "Waybill-Route": "r", "Waybill-Webhook": "w", protocol.HeaderMaxRetries: "1000000", "Authorization": "",
 	} {
 		if got := c.Header.Get(name); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)
@@ -134,8 +134,8 @@ func TestWebhook_StatusDeterminesOutcome(t *testing.T) {
 		reason protocol.Reason
 	}{
 		"200": {1, ""}, "204": {1, ""}, "299": {1, ""},
-		"400": {1, protocol.ReasonRejected}, "404": {1, protocol.ReasonRejected}, "410": {1, protocol.ReasonRejected}, "422": {1, protocol.ReasonRejected},
-		"429": {2, protocol.ReasonFailed}, "500": {2, protocol.ReasonFailed}, "503": {2, protocol.ReasonFailed},
+		"400": {1, protocol.ReasonRejected}, "413": {1, protocol.ReasonRejected}, "415": {1, protocol.ReasonRejected}, "422": {1, protocol.ReasonRejected},
+		"404": {2, protocol.ReasonFailed}, "429": {2, protocol.ReasonFailed}, "500": {2, protocol.ReasonFailed},
 		"302": {2, protocol.ReasonFailed}, "308": {2, protocol.ReasonFailed},
 		"0": {2, protocol.ReasonFailed},
 	} {
@@ -162,6 +162,24 @@ func TestWebhook_StatusDeterminesOutcome(t *testing.T) {
 			t.Errorf("%v calls are counted as %s, want %v", n, result, want)
 		}
 	}
+}
+
+func TestWebhook_OutlastsOutageByDefault(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	statuses := []int{408, 503, 404, 401, 502, 200}
+	hook := newTarget(t, func(w http.ResponseWriter, c webhookCall) {
+		attempt, _ := strconv.Atoi(c.Header.Get(protocol.HeaderAttempt))
+		w.WriteHeader(statuses[attempt-1])
+	})
+	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "backoff_ms": 1})
+	publish(t, m, "r", `{"total": 500}`)
+	for range statuses {
+		if got := harness.Receive(t, "a call", hook.calls).Header.Get("Content-Type"); got != "application/json" {
+			t.Errorf("got the content type %q, want application/json", got)
+		}
+	}
+	harness.Await(t, "the message to be settled", func() bool { return m.Queue("e", "r").Counters[wire.CountAcknowledged] == 1 })
 }
 
 func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {

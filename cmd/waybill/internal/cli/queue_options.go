@@ -31,7 +31,7 @@ type optionFlags struct {
 	MaxFailed         *int64             `json:"max_failed,omitempty" placeholder:"N" help:"Failure budget: the number of this route's failed items that each execution may skip, once it has nothing else to run. Only for routes. Default 0."`
 	Delay             *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
 	Timeout           *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
-	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`
+	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default. A webhook is retried for a day."`
 	Backoff           *config.DurationMs `json:"backoff_ms,omitempty" placeholder:"TIME" help:"Delay before the second attempt. Default 1s."`
 	BackoffType       *string            `json:"backoff_type,omitempty" enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts: exponential, linear or fixed. Default exponential."`
 	BackoffMax        *config.DurationMs `json:"backoff_max_ms,omitempty" placeholder:"TIME" help:"Maximum delay between attempts. Default: the larger of 1h and --backoff."`

@@ -2,8 +2,8 @@ package webhook
 
 import (
 	"bytes"
-	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -94,15 +94,15 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 		c.count(ctx, d.Name, protocol.Failed)
 		return fmt.Errorf("webhook %s: %w", d.Name, maskError(withoutURL(err), r.URL))
 	}
-	resp.Status = string(maskEcho([]byte(resp.Status), r.URL))
+	resp.Status = string(maskEcho([]byte(describeStatus(resp)), r.URL))
 	defer resp.Body.Close() //nolint:errcheck // the body was already read
 	if hasFollowUps(resp) {
 		return c.emitFollowUps(ctx, d.Name, resp, m.Delivery)
 	}
-	if m.Delivery.KeepsResult() && outcomeOf(resp.StatusCode) == protocol.Acknowledged {
+	if m.Delivery.KeepsResult() && outcomeOf(resp) == protocol.Acknowledged {
 		return c.readResult(ctx, d.Name, resp, m.Delivery)
 	}
-	c.onCall(d.Name, outcomeOfResponse(resp))
+	c.onCall(d.Name, outcomeOf(resp))
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
@@ -197,33 +197,11 @@ func (c *caller) count(ctx context.Context, name string, result protocol.Outcome
 	c.onCall(name, result)
 }
 
-// outcomeOf maps an HTTP status to an outcome: 2xx is acknowledged, 4xx except 429 is rejected, and
-// any other status, including a redirect, is failed.
-func outcomeOf(status int) protocol.Outcome {
-	switch {
-	case status >= 200 && status < 300:
-		return protocol.Acknowledged
-	case status >= 400 && status < 500 && status != http.StatusTooManyRequests:
-		return protocol.Rejected
-	default:
-		return protocol.Failed
-	}
-}
-
-// outcomeOfResponse is like outcomeOf, but a 429 or 5xx response can request a snooze with protocol.HeaderOutcome.
-func outcomeOfResponse(resp *http.Response) protocol.Outcome {
-	outcome := outcomeOf(resp.StatusCode)
-	if outcome == protocol.Failed && resp.StatusCode >= 400 && resp.Header.Get(protocol.HeaderOutcome) == string(protocol.Snoozed) {
-		return protocol.Snoozed
-	}
-	return outcome
-}
-
-// handlerResult converts a response to a client.Handler result. The Retry-After header of a 429 or
+// handlerResult converts a response to a client.Handler result. The Retry-After header of a 4xx or
 // 5xx response delays the next attempt.
 func handlerResult(name string, resp *http.Response, excerpt []byte, now time.Time) error {
 	err := fmt.Errorf("webhook %s returned %s%s", name, resp.Status, formatExcerpt(excerpt))
-	switch outcomeOfResponse(resp) {
+	switch outcomeOf(resp) {
 	case protocol.Acknowledged:
 		return nil
 	case protocol.Rejected:
@@ -284,7 +262,9 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 			r.Header.Set(name, value)
 		}
 	}
-	r.Header.Set("Content-Type", cmp.Or(r.Header.Get("Content-Type"), "application/octet-stream"))
+	if r.Header.Get("Content-Type") == "" {
+		r.Header.Set("Content-Type", defaultContentType(m.Data))
+	}
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header))
 	for name, value := range map[string]string{
 		"User-Agent":              "Waybill",
@@ -312,6 +292,15 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 		r.Header.Set(clientwire.HeaderSkipped, strconv.Itoa(m.Skipped()))
 	}
 	return r, checkSendable(r.Header)
+}
+
+// defaultContentType returns the type of a payload whose publisher has set none. Web frameworks parse JSON only if it has
+// its type, and otherwise give the handler an empty body.
+func defaultContentType(payload []byte) string {
+	if json.Valid(bytes.TrimPrefix(payload, []byte("\uFEFF"))) {
+		return "application/json"
+	}
+	return "application/octet-stream"
 }
 
 // checkSendable rejects header values that are valid in NATS but not in HTTP.

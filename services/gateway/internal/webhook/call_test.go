@@ -37,12 +37,50 @@ func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
 	failure := errors.New("webhook w returned status: body")
 	// The results are compared by structure, because the SDK does not export their types or delays.
 	for status, want := range map[int]any{
-		200: nil, 299: nil, 302: failure, 400: client.Reject(failure), 499: client.Reject(failure),
-		429: client.RetryAfter(failure, 7*time.Second), 500: client.RetryAfter(failure, 7*time.Second),
+		200: nil, 299: nil, 302: failure, 400: client.Reject(failure),
+		408: client.RetryAfter(failure, 7*time.Second), 429: client.RetryAfter(failure, 7*time.Second), 500: client.RetryAfter(failure, 7*time.Second),
 	} {
 		resp := &http.Response{StatusCode: status, Status: "status", Header: http.Header{"Retry-After": {"7"}}}
 		if got := handlerResult("w", resp, []byte(" body\n"), time.Now()); !reflect.DeepEqual(got, want) {
 			t.Errorf("status %d: got %#v, want %#v", status, got, want)
+		}
+	}
+}
+
+func TestOutcomeOf_RejectsOnlyForTheMessage(t *testing.T) {
+	for status := 200; status < 600; status++ {
+		byStatus := protocol.Failed
+		if status < 300 {
+			byStatus = protocol.Acknowledged
+		} else if slices.Contains([]int{400, 413, 415, 422}, status) {
+			byStatus = protocol.Rejected
+		}
+		for header, want := range map[string]protocol.Outcome{
+			"": byStatus, "acknowledged": byStatus, "rejected": protocol.Rejected, "Rejected": protocol.Rejected,
+			"snoozed": protocol.Snoozed, "failed": protocol.Failed, "reject": protocol.Failed,
+		} {
+			if got := outcomeOf(&http.Response{StatusCode: status, Header: http.Header{"Waybill-Outcome": {header}}}); got != want {
+				t.Errorf("status %d with Waybill-Outcome %q: got %s, want %s", status, header, got, want)
+			}
+		}
+	}
+}
+
+func TestNewRequest_LabelsJSON(t *testing.T) {
+	for _, c := range []struct{ payload, published, want string }{
+		{`{"total": 500}`, "", "application/json"},
+		{"\uFEFF[1]\n", "", "application/json"},
+		{`{"total": 500}`, "text/plain", "text/plain"},
+		{`{"total": 500`, "", "application/octet-stream"},
+		{"", "", "application/octet-stream"},
+	} {
+		m := message{&client.Delivery{Data: []byte(c.payload)}, map[string]string{"content-type": c.published}}
+		r, err := newRequest(t.Context(), new(record), []signingKey{{Secret: secretA}}, m, time.Now())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if body, _ := io.ReadAll(r.Body); r.Header.Get("Content-Type") != c.want || string(body) != c.payload {
+			t.Errorf("%+v: got %q of type %q, want the unchanged payload", c, body, r.Header.Get("Content-Type"))
 		}
 	}
 }

@@ -189,13 +189,13 @@ func (sub *subscription) subscribe(ctx context.Context, c *client.Client, caller
 }
 
 // defaultGroup returns the consumer group that the gateways share for a topic webhook.
-func defaultGroup(name string) string { return "webhook:" + name }
+func defaultGroup(name string) string { return wire.WebhookPrefix + name }
 
 // workOptions converts a webhook's settings to client options.
 func workOptions(rec *record) []client.WorkOption {
 	o := rec.QueueOptions
 	o.TimeoutMs = cmp.Or(o.TimeoutMs, wire.DefaultWebhookTimeoutMs)
-	opts := []client.WorkOption{client.Name("webhook:" + rec.Name), client.Options(o)}
+	opts := []client.WorkOption{client.Name(wire.WebhookPrefix + rec.Name), client.Options(o)}
 	if rec.Concurrency > 0 {
 		opts = append(opts, client.Concurrency(rec.Concurrency))
 	}

@@ -23,7 +23,7 @@ const (
 // hasFollowUps reports whether resp is a successful response with follow-ups.
 func hasFollowUps(resp *http.Response) bool {
 	mediaType, _, _ := strings.Cut(resp.Header.Get("Content-Type"), ";")
-	return outcomeOf(resp.StatusCode) == protocol.Acknowledged && strings.EqualFold(strings.TrimSpace(mediaType), emitContentType)
+	return outcomeOf(resp) == protocol.Acknowledged && strings.EqualFold(strings.TrimSpace(mediaType), emitContentType)
 }
 
 // readFollowUps passes the follow-ups in a response body to accept, and returns the outcome of the call. It returns

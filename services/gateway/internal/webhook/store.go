@@ -106,7 +106,7 @@ func (s *Store) checkOrdering(ctx context.Context, q *wire.WebhookSetRequest) er
 	if requested == (protocol.QueueOptions{}) || q.ObserverID != "" {
 		return nil
 	}
-	ownName, group := "webhook:"+q.Name, cmp.Or(q.Group, defaultGroup(q.Name))
+	ownName, group := wire.WebhookPrefix+q.Name, cmp.Or(q.Group, defaultGroup(q.Name))
 	if q.Topic == "" {
 		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
 	}

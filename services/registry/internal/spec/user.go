@@ -12,7 +12,7 @@ import (
 )
 
 // webhookGroupPrefix starts the name of the consumer group that a webhook uses by default.
-const webhookGroupPrefix = "webhook:"
+const webhookGroupPrefix = wire.WebhookPrefix
 
 // userOf returns the user of a registration whose worker id is qualified.
 func userOf(h *clientwire.RegisterRequest) string {

@@ -56,3 +56,17 @@ func (s *suite) backoffOptions() {
 	w.next().end(protocol.Failed)
 	w.next().end(protocol.Acknowledged)
 }
+
+// webhookRetries checks that a webhook's subscription is retried beyond the default attempt limit.
+func (s *suite) webhookRetries() {
+	spec := s.on("r")
+	spec.Name = wire.WebhookPrefix + "w"
+	w := s.worker(spec)
+	s.publish("r", nil)
+	for range protocol.DefaultMaxRetries {
+		w.next().end(protocol.Failed)
+	}
+	last := w.next()
+	equal(s, "attempt", last.attempt(), protocol.DefaultMaxRetries+1)
+	last.end(protocol.Acknowledged)
+}

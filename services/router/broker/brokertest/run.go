@@ -66,6 +66,7 @@ var parallelCases = []testCase{
 	{"RetryLimit", (*suite).retryLimit},
 	{"Backoff", (*suite).backoff},
 	{"RetryAfter", (*suite).retryAfter},
+	{"Retries_Webhook", (*suite).webhookRetries},
 	{"Snooze", (*suite).snoozeKeepsAttempt},
 	{"Snooze_Listener", (*suite).snoozeOfListener},
 	{"Incompatible_Route", (*suite).incompatibleRoute},

@@ -124,7 +124,8 @@ func (d *Delivery) DecideItem() wire.DecideItem {
 	item := wire.DecideItem{
 		Outcome: d.Outcome, At: d.endedAt, Attempt: d.Entry.Attempt,
 		WorkerLost: uint32(d.Entry.Failures().WorkerLost), Incomplete: uint32(d.Entry.Failures().Incomplete),
-		MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType, BackoffMaxMs: p.BackoffMaxMs,
+		MaxRetries: p.AttemptLimit(d.Entry.Failures().FirstFailure, d.endedAt),
+		BackoffMs:  p.BackoffMs, BackoffType: p.BackoffType, BackoffMaxMs: p.BackoffMaxMs,
 		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs, GraceOver: d.isFinalRefusal,
 	}
 	if p.BackoffJitter != "" && p.BackoffJitter != protocol.JitterNone {
@@ -137,7 +138,7 @@ func (d *Delivery) policy() queue.Policy {
 	if d.Consumer != nil {
 		return d.Consumer.Policy()
 	}
-	return *d.Queue.Policy
+	return d.Queue.UnknownConsumerPolicy()
 }
 
 // HistoryEvent returns the history event for the delivery.

@@ -94,7 +94,7 @@ func (c *Consumer) applyDefaults() {
 
 // Policy returns the retry policy for the consumer's deliveries.
 func (c *Consumer) Policy() Policy {
-	return ResolvePolicy(c.Source.Options.Merge(c.QueueOptions), c.Source.Defaults())
+	return c.Source.SubscriberPolicy(c.Source.Options.QueueOptions, &c.Subscription)
 }
 
 // warnIfLimited warns the worker if its queue's concurrency is lower than its own. A subscription to all executions

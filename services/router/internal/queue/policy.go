@@ -3,6 +3,7 @@ package queue
 import (
 	"cmp"
 	"encoding/json"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -20,7 +21,8 @@ type Policy struct {
 	protocol.QueueOptions
 	FIFO bool
 
-	hasBackoffMs bool // BackoffMs is not a default
+	hasBackoffMs bool          // BackoffMs is not a default
+	retryPeriod  time.Duration // if not 0, retries end this long after a message's first failure
 }
 
 // defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are

@@ -156,7 +156,7 @@ func (in *Inspector) effectivePolicy(sub *wire.Subscription) wire.EffectivePolic
 	if q.Jobs != nil && q.Jobs.Definition != nil {
 		own.QueueOptions = *q.Jobs.Definition
 	}
-	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults()).AdjustedForBroker(q)
+	p := q.SubscriberPolicy(in.Queues.WithRouteOptions(q.Name, &own).QueueOptions, sub).AdjustedForBroker(q)
 	e := wire.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
 	e.TimeoutMs, e.Backpressure = q.TimeoutMs(p), q.Backpressure(p.QueueOptions)
 	if sub.ConcurrencyDefault {
