@@ -86,13 +86,14 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
 
-# A new baseline replaces the fixtures of a prerelease, whose version has a hyphen.
+# A new baseline replaces the fixtures of a prerelease, whose version has a hyphen. A prerelease adds no saved data,
+# because its format level can still change.
 baseline: FIXTURES := internal/testkit/wiretest/testdata
 baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.4.0, COMMIT=HEAD)
 	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?' || { echo 'name the release, as in: make baseline VERSION=0.4.0 or VERSION=0.4.0-dev.1'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && fixtures=$$(git show $$commit:$(FIXTURES)/unreleased.jsonl) && \
 	rm -f $(FIXTURES)/*-*.jsonl && printf '%s\n' "$$fixtures" >$(FIXTURES)/$(VERSION).jsonl && echo "$(VERSION) $$commit" | tee BASELINE
-	$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData_OpensAndYieldsMessages -update
+	$(if $(findstring -,$(VERSION)),,$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData_FinishesItsWorkExactly -save)
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)

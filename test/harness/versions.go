@@ -82,34 +82,33 @@ func overlayFlag(t testing.TB, files map[string]string) string {
 
 const sdkClientDir = "test/harness/sdkclient"
 
-// sdkProgram compiles the working tree's sdkclient program against the SDK of b. It returns the program
-// and the directory of that SDK's source.
-func (b *Build) sdkProgram(t testing.TB) (path, sdk string) {
+// ProgramWithSDK compiles the working tree's package dir and its program dir/cmd/NAME against the SDK of b, and returns
+// the program's path. dir is relative to the repository root, and NAME is its last element. flags are for go build.
+func (b *Build) ProgramWithSDK(t testing.TB, dir string, flags ...string) string {
 	t.Helper()
-	root := repo.Root()
-	flags := []string{"-trimpath=false"} // the program reports the path of its SDK's source
+	root, name := repo.Root(), filepath.Base(dir)
 	if b.source != "" {
 		files := make(map[string]string)
-		for _, pattern := range []string{"*.go", "cmd/sdkclient/*.go"} {
-			replaced, _ := filepath.Glob(filepath.Join(b.source, sdkClientDir, pattern)) // the patterns are valid
+		for _, pattern := range []string{"*.go", "cmd/" + name + "/*.go"} {
+			replaced, _ := filepath.Glob(filepath.Join(b.source, dir, pattern)) // the patterns are valid
 			for _, file := range replaced {
 				files[file] = ""
 			}
-			current, _ := filepath.Glob(filepath.Join(root, sdkClientDir, pattern))
+			current, _ := filepath.Glob(filepath.Join(root, dir, pattern))
 			for _, file := range current {
 				files[b.source+strings.TrimPrefix(file, root)] = file
 			}
 		}
 		flags = append(flags, overlayFlag(t, files))
 	}
-	dir := b.compile(t, flags, module+sdkClientDir+"/cmd/sdkclient")
-	return filepath.Join(dir, "sdkclient"), filepath.Join(cmp.Or(b.source, root), "pkg", "client")
+	return filepath.Join(b.compile(t, flags, module+dir+"/cmd/"+name), name)
 }
 
 // connectSDK returns a client that runs the SDK of b in a child process until the test ends.
 func (b *Build) connectSDK(t testing.TB, m *Mesh) sdkclient.Client {
 	t.Helper()
-	path, sdk := b.sdkProgram(t)
+	path := b.ProgramWithSDK(t, sdkClientDir, "-trimpath=false") // the program reports the path of its SDK's source
+	sdk := filepath.Join(cmp.Or(b.source, repo.Root()), "pkg", "client")
 	cmd := exec.Command(path, m.URL)
 	cmd.Env = environment("NATS_NKEY="+m.logins.Worker.NKey, "NATS_CA="+m.logins.Worker.CA)
 	requests, err := cmd.StdinPipe()

@@ -1,9 +1,8 @@
 // Package wiretest checks JSON types that versions of Waybill exchange or store against fixtures, so that
 // renaming or removing a field fails a test.
 //
-// The directory testdata has one file for each supported release, with one [Fixture] per line. Those files never
-// change. The file unreleased.jsonl covers every field of the working tree, and `make baseline` copies it. Each file
-// is therefore complete, and can be deleted when its release is no longer supported.
+// The directory testdata has one file for each release, with one [Fixture] per line. Those files are never changed or
+// deleted. The file unreleased.jsonl covers every field of the working tree, and `make baseline` copies it.
 package wiretest
 
 import (
