@@ -47,7 +47,9 @@ gate-cluster:
 	$(GATETEST) ./test/faults/storage -run TestRunningLeader
 
 gate-upgrade:
-	$(GATETEST) -parallel 1 ./test/deploy/skew -run 'TestServices_WorkInEveryMix|TestSavedData|TestFixtures|TestPatches'
+	$(GATETEST) -parallel 1 ./test/deploy/skew -run 'TestServices_WorkInEveryMix|TestFixtures|TestPatches'
+	$(GATETEST) ./test/deploy/skew -run TestSavedData
+	$(GATETEST) ./test/api/polyglot -run TestReleased
 	$(GATETEST) ./tools/release -run TestAPI_
 
 gate-sdks:

@@ -58,6 +58,11 @@ func Export(ctx context.Context) (dir string, err error) {
 	if err != nil {
 		return "", err
 	}
+	return r.Export(ctx)
+}
+
+// Export is like the function Export for the commit of r.
+func (r Release) Export(ctx context.Context) (dir string, err error) {
 	return toolcache.Install("baseline", []string{r.Commit}, func(dir string) error {
 		files, err := r.archive(ctx)
 		if err != nil {
@@ -74,7 +79,7 @@ func (r Release) archive(ctx context.Context) (*zip.Reader, error) {
 	cmd.Stderr = &stderr
 	archive, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("failed to export the baseline %s (commit %s): %w: %s; this needs git and a clone with that commit, so run `git fetch --unshallow` in a shallow clone",
+		return nil, fmt.Errorf("failed to export the release %s (commit %s): %w: %s; this needs git and a clone with that commit, so run `git fetch --unshallow` in a shallow clone",
 			r.Version, r.Commit, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return zip.NewReader(bytes.NewReader(archive), int64(len(archive)))

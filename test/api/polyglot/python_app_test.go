@@ -16,11 +16,14 @@ import (
 )
 
 // pythonHosts are the frameworks, servers and tools of sdk/python/tests/integration.
-var pythonHosts = []string{
-	"django==6.1.4", "django-stubs==6.1.4", "psycopg[binary]==3.3.11", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.59.1",
-	"httpx==0.29.0", "pytest-django==4.14.0", "pytest==9.2.0", "mypy==2.5.0", "flit_core==4.2.0", "watchfiles==1.3.0",
-	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "flask==3.1.3",
-}
+var pythonHosts = append([]string{
+	"django==6.1.4", "django-stubs==6.1.4", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.59.1",
+	"httpx==0.29.0", "pytest-django==4.14.0", "mypy==2.5.0", "watchfiles==1.3.0",
+	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2",
+}, importPackages...)
+
+// importPackages are those of examples/import and its test.
+var importPackages = []string{"flask==3.1.3", "psycopg[binary]==3.3.11", "pytest==9.2.0", "flit_core==4.2.0"}
 
 // crawlerPackages are those of examples/ingest and its test.
 var crawlerPackages = []string{
@@ -50,11 +53,16 @@ func installPythonSDK(t *testing.T, packages []string, variables ...string) func
 	return run
 }
 
+// startPostgres starts a server, and returns the environment variables that select it.
+func startPostgres(t *testing.T) []string {
+	t.Helper()
+	host, port, _ := net.SplitHostPort(harness.StartPostgres(t).Address)
+	return []string{"PGHOST=" + host, "PGPORT=" + port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD=" + harness.PostgresPassword}
+}
+
 func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // each subtest starts many processes
 	t.Parallel()
-	host, port, _ := net.SplitHostPort(harness.StartPostgres(t).Address)
-	run := installPythonSDK(t, pythonHosts,
-		"PGHOST="+host, "PGPORT="+port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD="+harness.PostgresPassword)
+	run := installPythonSDK(t, pythonHosts, startPostgres(t)...)
 
 	t.Run("types", func(t *testing.T) {
 		run(t, "mypy", "tests/typing_cases.py", repo.Path("examples/tutorial/python/wordcount.py"))

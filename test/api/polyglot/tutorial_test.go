@@ -22,13 +22,24 @@ import (
 // commandTimeout allows for a command that installs packages or compiles the Go SDK.
 const commandTimeout = 10 * time.Minute
 
-// The test saves each page's files and types its commands into one shell. It omits only make build, and the mesh
-// listens on free ports.
 func TestTutorial_WorksAsWritten(t *testing.T) {
 	t.Parallel()
-	pages := readFiles(t, repo.Path("docs/tutorial"), "go.md", "python.md", "typescript.md")
+	pages := readTutorials(t, repo.Root())
 	// The README's earlier commands run the demo and the tests.
 	_, pages["README.md"], _ = bytes.Cut(readFiles(t, repo.Root(), "README.md")["README.md"], []byte("\n## A complete pipeline\n"))
+	followPages(t, pages)
+}
+
+// readTutorials returns the tutorial of each language in the source tree at root.
+func readTutorials(t *testing.T, root string) map[string][]byte {
+	t.Helper()
+	return readFiles(t, filepath.Join(root, "docs", "tutorial"), "go.md", "python.md", "typescript.md")
+}
+
+// followPages saves each page's files and types its commands into one shell. It omits only make build, and the mesh
+// listens on free ports.
+func followPages(t *testing.T, pages map[string][]byte) {
+	t.Helper()
 	for name, page := range pages {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
