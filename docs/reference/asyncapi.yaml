@@ -1049,6 +1049,16 @@ components:
         reason: {type: string, description: "The dead-letter reason, or expired."}
         error: {type: string, description: "The error of the last attempt."}
         stack: {type: string, description: "The stack and cause chain of that error."}
+        failed_attempts:
+          type: array
+          description: "The latest 30 or so failed attempts since the last redrive, oldest first."
+          items:
+            type: object
+            required: [attempt, outcome]
+            properties:
+              attempt: {type: integer}
+              outcome: {type: string, description: "failed, timeout or rejected."}
+              error: {type: string, description: "The first 256 bytes of the error, without the stack."}
 
     ExecutionCancelRequest:
       type: object

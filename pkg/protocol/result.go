@@ -65,6 +65,16 @@ type MessageStatus struct {
 	// Error and Stack describe the last attempt of a delayed or dead message, as in a DeadLetter.
 	Error string `json:"error,omitempty"`
 	Stack string `json:"stack,omitempty"`
+	// FailedAttempts lists the latest 30 or so failed attempts since the last redrive, oldest first. It is empty while the
+	// message waits inside a remote broker. It can be incomplete if a failover happened during the last attempt.
+	FailedAttempts []FailedAttempt `json:"failed_attempts,omitempty"`
+}
+
+// FailedAttempt is an attempt with the outcome Failed, Timeout or Rejected.
+type FailedAttempt struct {
+	Attempt uint32  `json:"attempt"`
+	Outcome Outcome `json:"outcome"`
+	Error   string  `json:"error,omitempty"` // the first 256 bytes, without the stack
 }
 
 // Err returns nil unless the message has finished without a result. The error is FUNCTION_FAILED for a dead message,

@@ -58,7 +58,7 @@ func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState, finderOf func(
 			owner.LoadOne(owner.Ledger(), e, func(m *message.Message, meta *message.Meta) {
 				s := StatusOf(state, e, m, meta)
 				if e.Decided { // it is returning to its queue
-					s = protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt}
+					s = protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt, FailedAttempts: s.FailedAttempts}
 				}
 				if _, isCancelled := meta.Cancelled(); isCancelled {
 					s.State = protocol.MessageCancelled
@@ -80,7 +80,8 @@ func StatusOf(state protocol.MessageState, e *ledger.Entry, m *message.Message, 
 		return s
 	}
 	s.Error, s.Stack = message.SplitError(meta.Error)
-	s.StartedAt = TimeOf(message.LastStart(message.JoinHistories(m.History, meta.History)))
+	history := message.JoinHistories(m.History, meta.History)
+	s.StartedAt, s.FailedAttempts = TimeOf(message.LastStart(history)), message.FailedAttempts(history, e.Generation)
 	if state == protocol.MessageDead {
 		s.Reason, s.FinishedAt = meta.Reason, TimeOf(meta.LastFailure)
 	}

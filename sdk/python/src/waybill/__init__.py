@@ -25,6 +25,7 @@ from waybill._client._execution import (
     StageMessage,
 )
 from waybill._client._handle import (
+    FailedAttempt,
     Handle,
     MessageCancelled,
     MessageDead,
@@ -73,6 +74,7 @@ __all__ = [
     "ExecutionCounts",
     "ExecutionState",
     "ExecutionStatus",
+    "FailedAttempt",
     "FailedItem",
     "FunctionHandler",
     "Handle",

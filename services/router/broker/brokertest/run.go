@@ -301,6 +301,8 @@ var parallelCases = []testCase{
 	{"Backpressure_OfFailingStage", (*suite).backpressureOfFailingStage},
 	{"Result_Job", (*suite).resultOfJob},
 	{"Result_Details", (*suite).resultDetails},
+	{"Result_Retries", (*suite).resultOfRetries},
+	{"Result_FIFORetries", (*suite).resultOfFIFORetries},
 	{"Result_Oversized", (*suite).resultOversized},
 	{"Result_AfterRedrive", (*suite).resultAfterRedrive},
 	{"Result_Cancellation", (*suite).resultOfCancellation},

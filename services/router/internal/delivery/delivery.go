@@ -29,6 +29,8 @@ type Delivery struct {
 	Consumer *queue.Consumer // nil if the consumer is unknown
 	Progress []byte          // the handler's latest report, a JSON value
 
+	history []byte // see HistoryOf
+
 	token     Token // zero without a consumer
 	stage     Stage
 	Started   int64

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -63,12 +64,24 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 	d := sn.Tracker.start(e, c.Source, c)
 	d.observeDispatch(m)
 	d.function = c.FunctionLatencies
+	if e.Attempt > 1 && d.Queue.KeepsResults() {
+		d.history = message.JoinHistories(m.History, sn.Stores.Of(e).Meta(e).History)
+	}
 	sn.unflushed += int(e.Size)
 	if d.Consumer.FrameSubject != "" {
 		sn.addToFrame(d, m)
 		return
 	}
 	sn.sendUnframed(d, m)
+}
+
+// HistoryOf returns the encoded events that precede the current delivery of e, for its result. It returns nil if the
+// queue keeps no results, or if a previous owner of the shard has sent the delivery.
+func HistoryOf(e *broker.Entry) []byte {
+	if d, ok := DeliveryOf(e); ok {
+		return d.history
+	}
+	return nil
 }
 
 // sendUnframed sends a delivery as a NATS message of its own.

@@ -23,6 +23,17 @@ MessageState = Literal["ready", "delayed", "running", "pending", "unknown", "suc
 
 
 @dataclasses.dataclass(frozen=True)
+class FailedAttempt:
+    """An attempt that has failed, timed out or was rejected."""
+
+    attempt: int
+    outcome: str
+    """`failed`, `timeout` or `rejected`."""
+    error: str = ""
+    """The first 256 bytes of the error, without its stack."""
+
+
+@dataclasses.dataclass(frozen=True)
 class MessageStatus:
     """The state of a job or of a message to a route, with its result or error once it has finished."""
 
@@ -52,6 +63,8 @@ class MessageStatus:
     payload: bytes | None = None
     """The data of the message, if it was requested. It is None if it exceeds 256 KiB, if the message is waiting inside
     a remote broker, and once the message has succeeded or was deleted."""
+    failed_attempts: tuple[FailedAttempt, ...] = ()
+    """The latest 30 or so failed attempts since the last redrive, oldest first."""
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -173,6 +186,8 @@ async def request(
         fields[name] = datetime.fromisoformat(fields[name])
     for name in fields.keys() & {"result", "payload"}:
         fields[name] = base64.b64decode(fields[name])
+    attempts = reply.get("failed_attempts", ())
+    fields["failed_attempts"] = tuple(FailedAttempt(a["attempt"], a["outcome"], a.get("error", "")) for a in attempts)
     return MessageStatus(**fields)
 
 

@@ -283,7 +283,7 @@ func (l *lookup) load(result *ledger.Entry, done func(protocol.MessageStatus, er
 func statusOf(m *message.Message, meta *message.Meta) protocol.MessageStatus {
 	s := protocol.MessageStatus{
 		State: protocol.MessageCancelled, Attempt: meta.Attempt, FinishedAt: shardhost.TimeOf(m.PublishedAt), KeptUntil: shardhost.TimeOf(meta.Due),
-		StartedAt: shardhost.TimeOf(message.LastStart(meta.History)),
+		StartedAt: shardhost.TimeOf(message.LastStart(meta.History)), FailedAttempts: message.FailedAttempts(meta.History, meta.Generation),
 	}
 	switch ledger.Counter(meta.FinalState) { //nolint:exhaustive // any other cause is a cancellation
 	case ledger.Acknowledged:
@@ -325,5 +325,15 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus, err
 	if isLeaving(e) {
 		l.Ledger.Flush()
 	}
-	done(s, nil)
+	if e.Attempt <= 1 || isLeaving(e) {
+		done(s, nil)
+		return
+	}
+	generation := e.Generation
+	l.Stores.Read(e, func(m *message.Message, meta *message.Meta) {
+		if m != nil {
+			s.FailedAttempts = message.FailedAttempts(message.JoinHistories(m.History, meta.History), generation)
+		}
+		done(s, nil)
+	})
 }

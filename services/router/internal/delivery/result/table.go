@@ -85,6 +85,7 @@ func (t *Table) Open(stored iter.Seq[*ledger.Entry]) {
 // Succeeded stages the result of an acknowledgment, in a queue that keeps results.
 func (t *Table) Succeeded(a delivery.Ack) {
 	meta := t.metaOf(a.Entry, a.Queue, ledger.Acknowledged)
+	meta.AddFailedAttempts(delivery.HistoryOf(a.Entry))
 	setStart(&meta, cmp.Or(startOf(a.Entry), t.Clock.Wall)) // a previous owner of the shard may have sent the delivery
 	if a.Worker != nil {
 		meta.Source = a.Worker.Name
@@ -120,6 +121,7 @@ func (t *Table) DeadLettered(e *broker.Entry, remote *broker.Message, dead *brok
 	var payload []byte
 	if q.KeepsResults() {
 		payload = shardhost.StatusPayload(remote)
+		meta.AddFailedAttempts(message.JoinHistories(delivery.HistoryOf(e), dead.History))
 		setStart(&meta, message.LastStart(dead.History))
 	}
 	t.finish(e.ID, q, payload, meta)
