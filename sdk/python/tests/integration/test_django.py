@@ -11,7 +11,7 @@ import pytest
 from conftest import TIMEOUT, until
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import transaction
+from django.db import models, transaction
 from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
@@ -61,7 +61,17 @@ def flaky(context, failures):
 
 @task
 def unkept(kind):
-    return {"large": "x" * (1 << 20), "inexact": {"total": b"1"}}[kind]
+    return {"large": "x" * (1 << 20), "inexact": {"total": float("nan")}}[kind]
+
+
+class Color(models.TextChoices):
+    RED = "red"
+
+
+@task
+def convert(kind, value=None):
+    order.append(value)
+    return {"tuple": (1, (2, b"x")), "keys": {1: Color.RED}, "time": timezone.now()}[kind]
 
 
 @task(priority=2)
@@ -140,8 +150,13 @@ def test_failures(waybill_mesh):
     waybill_mesh.serve(waybill.django.app)
     retried = finished(flaky.enqueue(1))
     assert (retried.return_value, retried.attempts) == ([2, retried.id], 2)
+    assert [error.exception_class for error in retried.errors] == [Declined]
     failed = finished(flaky.enqueue(2))
-    assert (failed.status, failed.errors[0].exception_class, failed.args) == ("FAILED", Declined, [2])
+    assert (failed.status, [e.exception_class for e in failed.errors], failed.args) == ("FAILED", [Declined] * 2, [2])
+    assert [("first line" in e.traceback, "in flaky" in e.traceback) for e in failed.errors] == [
+        (True, False),
+        (True, True),
+    ]
     assert failed.enqueued_at <= failed.started_at <= failed.finished_at
     waiting = flaky.using(queue_name="patient").enqueue(1)
     until(lambda: fetched(waiting).errors)
@@ -151,6 +166,17 @@ def test_failures(waybill_mesh):
         result = finished(unkept.enqueue(kind))
         assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
         pytest.raises(ValueError, getattr, result, "return_value").match(error)
+
+
+def test_values_are_converted_as_django_does(waybill_mesh):
+    waybill_mesh.serve(waybill.django.app)
+    enqueued = convert.enqueue("tuple", value=(b"a", {"b": (Color.RED,)}))
+    result, want = finished(enqueued), ["a", {"b": ["red"]}]
+    assert (result.return_value, result.kwargs["value"], enqueued.kwargs["value"]) == ([1, [2, "x"]], want, want)
+    assert order == [want]
+    assert finished(convert.enqueue("keys")).return_value == {"1": "red"}
+    failed = finished(convert.enqueue("time"))
+    assert (failed.status, failed.attempts, [e.exception_class for e in failed.errors]) == ("FAILED", 1, [TypeError])
 
 
 def test_deferral_and_priority(waybill_mesh):
@@ -225,7 +251,7 @@ def test_outbox_follows_transactions_without_relay(waybill_mesh):
     assert (finished(committed).return_value, finished(cancelled).status, order) == (3, "FAILED", [3])
 
 
-@pytest.mark.parametrize("value", [b"x", (1,), {1: 2}, [timezone.now()], float("nan"), "\ud800", object()], ids=ascii)
+@pytest.mark.parametrize("value", [b"\xff", {1}, {1: 2}, [timezone.now()], float("nan"), "\ud800", object()], ids=ascii)
 def test_inexact_arguments_are_refused(value):
     refusal = pytest.raises(TypeError, hold.enqueue, value)
     assert (refusal.value.code, refusal.match("nothing was sent: name")) == (waybill.Code.INVALID_ARGS, True)
@@ -267,6 +293,14 @@ def test_application_is_named_after_project(monkeypatch):
         pytest.raises(ImproperlyConfigured, waybill.django.get_app).match("'application'")
         monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "blog.settings.production")
         assert [waybill.django.get_app(alias).name for alias in ("default", "bulk")] == ["blog", "blog-bulk"]
+
+
+def test_worker_refuses_default_name_that_many_projects_have(monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "config.settings.production")
+    with override_settings(TASKS={"common": BACKEND, "chosen": BACKEND | {"OPTIONS": {"application": "config"}}}):
+        pytest.raises(ImproperlyConfigured, waybill.django.get_app, "common").match("'application' .* or to 'config-")
+        assert [[fault.id for fault in backend.check()] for backend in task_backends.all()] == [["waybill.W001"], []]
+        assert waybill.django.get_app("chosen").name == "config"
 
 
 def test_worker_refuses_group_field_that_no_task_has(monkeypatch):

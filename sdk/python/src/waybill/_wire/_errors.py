@@ -8,6 +8,12 @@ from datetime import timedelta
 MAX_ERROR_BYTES = 8192
 _YEAR = 365 * 24 * 3600
 
+CLASS_PATH = "_waybill_class_path"
+"""An attribute of a handler's exception. Its value replaces the name of the class in the stored error."""
+
+IS_FINAL = "_waybill_is_final"
+"""An attribute that makes a handler's exception of any class dead-letter its message, like `Reject`."""
+
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
@@ -170,7 +176,9 @@ def error_text(error: BaseException) -> str:
         text = str(error)
     except Exception:
         text = ""
-    if not text:
+    if path := vars(error).get(CLASS_PATH):
+        text = f"{path}: {text}".removesuffix(": ")
+    elif not text:
         text = type(error).__name__
     elif not isinstance(error, (Reject, RetryAfter, Incompatible, WaybillError)):
         text = f"{type(error).__name__}: {text}"

@@ -5,7 +5,16 @@ import traceback
 from waybill._wire import _log_fields
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Delivery
-from waybill._wire._errors import MAX_ERROR_BYTES, Incompatible, Reject, RetryAfter, Snooze, error_text, milliseconds
+from waybill._wire._errors import (
+    IS_FINAL,
+    MAX_ERROR_BYTES,
+    Incompatible,
+    Reject,
+    RetryAfter,
+    Snooze,
+    error_text,
+    milliseconds,
+)
 
 STACK_SEPARATOR = "\n\n--- stack ---\n"
 _MAX_STACK_BYTES = 4096
@@ -34,7 +43,8 @@ class Failure(Exception):
         if isinstance(error, Snooze):
             return cls("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
         delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
-        return cls("rejected" if isinstance(error, Reject) else "failed", failure_text(error), delay)
+        is_final = isinstance(error, Reject) or IS_FINAL in vars(error)
+        return cls("rejected" if is_final else "failed", failure_text(error), delay)
 
     @staticmethod
     def log(error: BaseException, label: str, delivery: Delivery) -> None:

@@ -9,11 +9,13 @@ from __future__ import annotations  # Task and TaskResult are generic only in dj
 import dataclasses
 import inspect
 import itertools
+import json
 from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
 from django.tasks.base import Task
+from django.utils.json import normalize_json
 
 _DETAILS = "*"
 
@@ -34,6 +36,13 @@ class Arguments:
     def named(self) -> dict[str, Any]:
         """Return the values that have a name."""
         return self.defaults | dict(zip(self.names, self.args, strict=False)) | self.kwargs
+
+    def normalize(self) -> None:
+        """Convert the values as Django does, such as a tuple to a list. Raises TypeError with the argument's name."""
+        names = itertools.chain(self.names, itertools.repeat("args"))
+        self.args = [_normalize(name, value) for name, value in zip(names, self.args, strict=False)]
+        self.kwargs = {name: _normalize(name, value) for name, value in self.kwargs.items()}
+        self.defaults = {name: _normalize(name, value) for name, value in self.defaults.items()}
 
     def to_payload(self) -> dict[str, Any]:
         if _DETAILS in self.kwargs:
@@ -74,18 +83,18 @@ class Signature:
         return any(p.name == name or p.kind is p.VAR_KEYWORD for p in self._signature.parameters.values())
 
     def bind(self, args: list[Any], kwargs: dict[str, Any], group_field: str | None) -> Arguments:
-        """Name a producer's arguments, including the default value of the parameter `group_field`."""
+        """Name and normalize a producer's arguments, including the default value of the parameter `group_field`."""
         arguments = Arguments(args, kwargs)
         is_complete = self._check(arguments)
         if is_complete:
             arguments.names = list(itertools.takewhile(lambda name: name not in kwargs, self._positional[: len(args)]))
-        if not group_field:
-            return arguments
-        if group_field not in arguments.named() and (parameter := self._signature.parameters.get(group_field)):
+        parameter = self._signature.parameters.get(group_field or "")
+        if parameter and parameter.name not in arguments.named():
             if not is_complete:
                 raise TypeError(f"{group_field}: pass the group by keyword, because a decorator adds arguments")
-            arguments.defaults[group_field] = parameter.default
-        if isinstance(arguments.named().get(group_field), bool | list | dict):
+            arguments.defaults[parameter.name] = parameter.default
+        arguments.normalize()
+        if group_field and isinstance(arguments.named().get(group_field), bool | list | dict):
             raise TypeError(f"{group_field}: a group must be a string or a number")
         return arguments
 
@@ -109,6 +118,20 @@ class Signature:
                 raise
             return False
         return True
+
+
+def through_json(value: object) -> Any:
+    """Return a normalized value as JSON restores it: an enumeration's member as its value, and each key as a string."""
+    return json.loads(json.dumps(value))
+
+
+def _normalize(name: str, value: object) -> Any:
+    try:
+        normalized = normalize_json(value)
+        plain = through_json(normalized)
+    except (TypeError, ValueError) as error:
+        raise TypeError(f"{name}: {error}") from error
+    return plain if plain == normalized else normalized  # the codec refuses a value that would change
 
 
 def _has_own_parameters(wrapper: Callable[..., object]) -> bool:

@@ -10,6 +10,7 @@ import django
 from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.conf import settings
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 from django.tasks.backends.base import BaseTaskBackend
@@ -38,8 +39,8 @@ _projects: dict[tuple[str, str], Project] = {}
 _tasks: dict[str, Task[..., Any]] = {}  # by digest
 
 
-class _InvalidArguments(WaybillError, TypeError):
-    """Django's other backends raise TypeError for arguments that they cannot store."""
+class _InvalidArguments(WaybillError, TypeError, ValueError):
+    """Django's other backends raise TypeError or ValueError for arguments that they cannot store."""
 
 
 class Backend(BaseTaskBackend):
@@ -50,7 +51,8 @@ class Backend(BaseTaskBackend):
     `OPTIONS` takes these keys and the options of `waybill.App` except `codec`. Others raise `ImproperlyConfigured`.
 
     - `application`: the application's name. The default is the package of the settings module or else of the URLconf,
-      followed by `-ALIAS` unless the alias is `default`.
+      followed by `-ALIAS` unless the alias is `default`. A worker refuses a default that many projects have, such as
+      `config`.
     - `queue_options`: the `waybill.JobQueueOptions` of each queue. `result_ttl` defaults to one day, and `max_priority`
       to 200 unless the queue is FIFO. None removes such a default. The task priority 0 is half of `max_priority`.
     - `outbox`: the alias of a PostgreSQL database. `enqueue` then inserts the task in the current transaction. The
@@ -71,6 +73,11 @@ class Backend(BaseTaskBackend):
             raise ImproperlyConfigured(f"invalid TASKS[{alias!r}]: {error.message}") from None
         self._app = self._project.app
 
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Return a warning for `manage.py check` if a worker would refuse the application's default name."""
+        fault = self._project.name_fault
+        return [checks.Warning(f"invalid TASKS[{self.alias!r}]: {fault}", id="waybill.W001")] if fault else []
+
     def validate_task(self, task: Task[..., Any]) -> None:
         """Raise `InvalidTask` unless the mesh accepts the task's path, queue and priority."""
         super().validate_task(task)
@@ -85,8 +92,8 @@ class Backend(BaseTaskBackend):
     def enqueue(self, task: Task[..., Any], args: Any, kwargs: Any) -> TaskResult[Any, Any]:
         """Store a task. Raises the errors of `Client.publish`.
 
-        Raises INVALID_ARGS, which is also a TypeError, if the arguments do not fit the task's parameters or JSON would
-        change one of them, such as a tuple.
+        Arguments are converted by Django's `normalize_json`, so a tuple arrives as a list. Raises INVALID_ARGS, which
+        is also a TypeError, if they do not fit the task's parameters or JSON would change one, such as a numeric key.
         """
         self.validate_task(task)
         arguments, data = self._encode(task, list(args), dict(kwargs))
@@ -107,9 +114,10 @@ class Backend(BaseTaskBackend):
     def get_result(self, result_id: str) -> TaskResult[Any, Any]:
         """Return the current state of a task. Raises `TaskResultDoesNotExist` after `result_ttl`.
 
-        `started_at` and `errors` describe the latest attempt. `args` and `kwargs` are None if the task was cancelled
-        or is waiting inside a remote broker, and if they do not fit into 256 KiB with the return value and there
-        is no blob store. `return_value` raises ValueError if it was not kept.
+        `started_at` describes the latest attempt. `errors` has an entry for each failed attempt, of which only the
+        latest has a whole traceback. `args` and `kwargs` are None if the task was cancelled or is waiting inside a
+        remote broker, and if they do not fit into 256 KiB with the return value and there is no blob store.
+        `return_value` raises ValueError if it was not kept.
         """
         reference, _ = self._resolve(result_id)
         status, blobs = self._status(result_id, payload=True), self._app._blobs
@@ -209,12 +217,15 @@ def get_app(alias: str = DEFAULT_TASK_BACKEND_ALIAS) -> App:
     """Set up Django, and return an application with all tasks, for a worker of the backend `TASKS[alias]`.
 
     It imports the `tasks` module of each installed app, the URLconf and the modules in the option `imports`. Raises
-    `ImproperlyConfigured` if no task has the parameter that a `group_field` names.
+    `ImproperlyConfigured` if no task has the parameter that a `group_field` names, or if the application has a default
+    name that many projects share.
     """
     if not apps.ready:
         django.setup()
     if not isinstance(backend := task_backends[alias], Backend):
         raise ImproperlyConfigured(f"TASKS[{alias!r}] has another backend: set it to waybill.django.Backend")
+    if backend._project.name_fault and not TEST_URLS:  # no other project uses a temporary mesh
+        raise ImproperlyConfigured(f"invalid TASKS[{alias!r}]: {backend._project.name_fault}")
     backend._discover()
     project, tasks = backend._project, list(_tasks.values())
     for queue in project.configured_queues:

@@ -13,6 +13,7 @@ from django import db
 from django.tasks import TaskResultStatus, task_backends
 from django.tasks.base import Task, TaskContext, TaskError
 from django.tasks.signals import task_finished, task_started
+from django.utils.json import normalize_json
 from django.utils.timezone import now
 
 from waybill._application._app import TEST_URLS, App
@@ -20,8 +21,8 @@ from waybill._application._declared import Invocation
 from waybill._application._job import JobHandler
 from waybill._application._scope import current_delivery
 from waybill._client._consumer import MAX_RESULT_BYTES, Unencodable
-from waybill._wire._errors import Reject, Snooze, check_returned
-from waybill.django._arguments import Arguments, Signature
+from waybill._wire._errors import CLASS_PATH, IS_FINAL, Reject, Snooze, check_returned
+from waybill.django._arguments import Arguments, Signature, through_json
 from waybill.django._results import Reference
 
 PAYLOAD = dict[str, Any]
@@ -111,8 +112,15 @@ class _Attempt:
         if inspect.iscoroutine(value):
             value.close()
             raise Reject("the task has returned a coroutine: declare it, or its decorator, with async def")
-        self._result._update(_return_value=check_returned(value))
-        return {"return_value": value, "arguments": self._arguments.to_payload()}
+        value = check_returned(value)
+        try:
+            value = normalize_json(value)
+        except (TypeError, ValueError) as error:
+            error.add_note("The task has returned a value that Django cannot store: return only JSON's own types.")
+            vars(error)[IS_FINAL] = True  # another attempt would repeat the task's effects, and fail again
+            raise
+        self._result._update(_return_value=value)
+        return {"return_value": through_json(value), "arguments": self._arguments.to_payload()}
 
     def __enter__(self) -> Self:
         self._result._update(status=TaskResultStatus.RUNNING)
@@ -122,8 +130,10 @@ class _Attempt:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
         if isinstance(error, Snooze):
             return
-        if kind:
+        if kind and error is not None:
             path, text = f"{kind.__module__}.{kind.__qualname__}", "".join(traceback.format_exception(error))
+            if not isinstance(error, Reject):  # the mesh keeps only the text of an earlier attempt's error
+                vars(error)[CLASS_PATH] = path.removeprefix("builtins.")
             self._result.errors.append(TaskError(exception_class_path=path, traceback=text))
         self._result._update(status=TaskResultStatus.FAILED if kind else TaskResultStatus.SUCCESSFUL, finished_at=now())
         task_finished.send_robust(self._sender, task_result=self._result)  # a receiver's error must not repeat the task

@@ -19,6 +19,11 @@ from waybill.django._results import MAX_QUEUE_NAME
 _APP_OPTIONS = AppOptions.__optional_keys__ | {"url", "blobs", "worker_name"}
 _OPTIONS = _APP_OPTIONS | {"application", "outbox", "imports", "queue_options"}
 _DEFAULT_RESULT_TTL = 24 * 3600
+# The settings packages of project templates and tutorials, and other names that describe no particular project.
+_COMMON_PACKAGES = frozenset(
+    "api app application apps backend base conf config configs configuration core django_app django_project "  # noqa: SIM905
+    "djangoproject main myproject mysite proj project server settings src web webapp website".split()
+)
 
 
 class Project:
@@ -33,6 +38,13 @@ class Project:
             raise invalid(f"invalid outbox {options['outbox']!r}: use a key of DATABASES")
         name = options["application"] if "application" in options else _default_name(alias)
         self.app = App(name, **{key: options[key] for key in _APP_OPTIONS & options.keys()})
+        self.name_fault = ""
+        """Why no worker may use the application's name, or an empty string."""
+        if "application" not in options and name.partition("-")[0].lower() in _COMMON_PACKAGES:
+            self.name_fault = (
+                f"projects with the default application name {name!r} would run each other's tasks: set the option "
+                f"'application' to a name of this project's own, or to {name!r} to keep the tasks that it has enqueued"
+            )
         self.app.use(close_connections)
         self.configured_queues = queues | self._queue_options.keys()
         for queue in self.configured_queues:

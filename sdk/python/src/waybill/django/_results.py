@@ -3,6 +3,7 @@
 from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import base64
+import builtins
 import contextlib
 import dataclasses
 import hashlib
@@ -115,15 +116,30 @@ class Reference:
 
 
 def _errors_of(status: MessageStatus) -> list[TaskError]:
+    """Return the error of each failed attempt. Only the latest error of a delayed or dead message has a stack."""
     if status.state == "cancelled":
         return [TaskError(exception_class_path="waybill.MessageCancelled", traceback="")]
-    if not status.error and status.state != "dead":
-        return []
-    _, is_traceback, frames = status.stack.rpartition("Traceback (most recent call last):")
+    earlier, latest = list(status.failed_attempts), []
+    if status.error or status.state == "dead":
+        latest = [_error_of(status.error, status.stack)]
+        if earlier and status.error.startswith(earlier[-1].error):  # a lost worker, for example, is no failed attempt
+            del earlier[-1]
+    return [_error_of(failed.error or failed.outcome, "") for failed in earlier] + latest
+
+
+def _error_of(text: str, stack: str) -> TaskError:
+    _, is_traceback, frames = stack.rpartition("Traceback (most recent call last):")
     if is_traceback and (line := _EXCEPTION_LINE.search(frames)):
-        path = line[1] if "." in line[1] else f"builtins.{line[1]}"
-        return [TaskError(exception_class_path=path, traceback=status.stack)]
-    return [TaskError(exception_class_path="waybill.MessageDead", traceback=f"{status.error}\n{status.stack}".strip())]
+        return TaskError(exception_class_path=_class_path(line[1]), traceback=stack)
+    line = _EXCEPTION_LINE.match(text)
+    return TaskError(exception_class_path=_class_path(line[1] if line else ""), traceback=f"{text}\n{stack}".strip())
+
+
+def _class_path(name: str) -> str:
+    """Return the path of a class that an error names. A timeout or a crash names none."""
+    if "." in name:
+        return name
+    return f"builtins.{name}" if isinstance(getattr(builtins, name, None), type) else "waybill.MessageDead"
 
 
 def _time_of(message_id: uuid.UUID) -> datetime | None:
