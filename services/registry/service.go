@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -190,7 +189,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
 	s.schedules = &schedules.Store{
 		Bucket: bucket, CheckJob: s.config.CheckJob,
-		CheckOpen:  func(ctx context.Context, id string) error { return admin.CheckExecutionOpen(ctx, nc, id) },
+		Status:     schedules.ShardPublisher{Conn: nc}.Status,
 		BrokerKind: func(queue string) string { return s.config.Current().BrokerKind(queue) },
 	}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)

@@ -99,15 +99,3 @@ func ExecutionExists(ctx context.Context, nc *nats.Conn, id string) (bool, error
 	}
 	return err == nil, err
 }
-
-// CheckExecutionOpen returns EXECUTION_CLOSED unless an execution accepts publishes.
-func CheckExecutionOpen(ctx context.Context, nc *nats.Conn, id string) error {
-	switch status, err := ExecutionStatus(ctx, nc, id, clientwire.ExecutionStatusRequest{}); {
-	case protocol.CodeOf(err) == protocol.CodeNotFound:
-		return nil
-	case err != nil || status.State == protocol.ExecutionOpen:
-		return err
-	default:
-		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has the state %s and accepts no messages: use another execution id", id, status.State)
-	}
-}

@@ -20,6 +20,9 @@ import (
 func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.ExecutionStatus, _ error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if id == "run" {
+		status.State = f.runState
+	}
 	if slices.Contains(f.started, id+"/last") {
 		status.State, status.Finished = protocol.ExecutionRunning, f.finished
 	}
@@ -65,6 +68,44 @@ func (f *fixture) wantExecutions(hours ...string) {
 	defer f.router.mu.Unlock()
 	if !slices.Equal(f.router.started, started) {
 		f.t.Errorf("got the executions %q, want %q", f.router.started, started)
+	}
+}
+
+func (f *fixture) setRunState(state protocol.ExecutionState) {
+	f.router.mu.Lock()
+	defer f.router.mu.Unlock()
+	f.router.runState = state
+}
+
+func TestRunner_DoesNotReopenExpiredRun(t *testing.T) {
+	for name, c := range map[string]struct {
+		atAdd     protocol.ExecutionState
+		refusal   error
+		expiresAt time.Duration
+		want      []string
+	}{
+		"that a tick has opened":      {"", nil, 90 * time.Minute, []string{"01:00:00"}},
+		"that has refused every tick": {"", protocol.Errorf(protocol.CodeExecutionClosed, "closed"), 90 * time.Minute, nil},
+		"before the first tick":       {protocol.ExecutionOpen, nil, 30 * time.Minute, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, f *fixture) {
+				f.setRunState(c.atAdd)
+				f.refuse(c.refusal)
+				f.startRunner()
+				f.put("@hourly", "", "")
+				advance(c.expiresAt)
+				f.setRunState("")
+				f.refuse(nil)
+				advance(time.Hour)
+				f.put("@hourly", "", "another payload")
+				advance(time.Hour)
+				f.wantTicks(c.want...)
+				if s := f.schedule(); !s.Failing || !strings.Contains(s.LastError, "summary has expired") {
+					t.Errorf("got %+v, want a schedule that fails because its run has expired", s)
+				}
+			})
+		})
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
@@ -231,6 +232,9 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	querying, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	info, err := r.publisher.ShardInfo(querying)
+	if err == nil {
+		err = r.checkNotExpired(querying, rec)
+	}
 	if err == nil && rec.Start != "" && rec.SkipIfPending {
 		err = r.checkLastRun(querying, rec)
 	}
@@ -240,8 +244,11 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	if errors.Is(err, errPending) {
 		return r.recordSkip(ctx, rec.Name, tick)
 	}
+	if err != nil && protocol.CodeOf(err) != protocol.CodeExecutionClosed {
+		err = protocol.Errorf(protocol.CodeUnavailable, "no router is available (%v)", err)
+	}
 	if err != nil {
-		return r.recordFailure(ctx, rec, tick, protocol.Errorf(protocol.CodeUnavailable, "no router is available (%v)", err))
+		return r.recordFailure(ctx, rec, tick, err)
 	}
 	publishing, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -317,11 +324,11 @@ func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time,
 	now := meshtime.Now()
 	rec.Failing, rec.LastError, rec.LastErrorAt = true, truncate(cause.Error(), maxErrorBytes), now
 	switch protocol.CodeOf(cause) {
-	case protocol.CodeUnavailable, protocol.CodeTimeout, protocol.CodeQuotaExceeded, protocol.CodeLimitExceeded, protocol.CodeInternal:
-		rec.NotBefore = retryTime(now, tick)
-	default:
-		rec.Cursor, rec.NotBefore = tick, time.Time{}
+	case protocol.CodeExecutionClosed, protocol.CodeConflict: // no operator or deployment can repair these
+		rec.Cursor, rec.NotBefore, rec.HasSeenRun = tick, time.Time{}, scope.ExecutionOf(rec.Queue) != ""
 		rec.LossError, rec.LossAt = rec.LastError, now
+	default:
+		rec.NotBefore = retryTime(now, tick)
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()

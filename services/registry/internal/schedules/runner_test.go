@@ -102,6 +102,8 @@ type fakeRouter struct {
 	subjects []string
 	started  []string // the executions, each with its final stage
 	finished bool     // the result of Status for every execution
+	// runState is the state of the execution "run", to which put's schedule publishes. A publish opens it.
+	runState protocol.ExecutionState
 	// intercept, if set, handles the next publish. It calls store to pass the publish on.
 	intercept func(ctx context.Context, store func() error) error
 }
@@ -123,7 +125,7 @@ func (f *fakeRouter) Publish(ctx context.Context, info clientwire.ShardInfo, t T
 			return protocol.Errorf(protocol.CodeUnavailable, "expired")
 		}
 		if f.refusal == nil && time.Since(f.seen[id]) > protocol.DedupWindow {
-			f.seen[id] = time.Now()
+			f.seen[id], f.runState = time.Now(), protocol.ExecutionOpen
 			f.subjects = append(f.subjects, msg.Subject)
 			f.ticks, f.payloads = append(f.ticks, msg.Header.Get(wire.HeaderScheduleTick)), append(f.payloads, string(msg.Data))
 		}
@@ -158,9 +160,8 @@ func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		bucket := &fakeBucket{entries: map[string]fakeEntry{}}
 		checkJob := func(context.Context, string, []byte) error { return nil }
-		checkOpen := func(context.Context, string) error { return nil }
-		store := &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen}
-		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, store})
+		router := &fakeRouter{seen: map[string]time.Time{}, runState: protocol.ExecutionOpen}
+		test(t, &fixture{t, bucket, router, &Store{Bucket: bucket, CheckJob: checkJob, Status: router.Status}})
 	})
 }
 
@@ -333,10 +334,12 @@ func TestRunner_FrozenAfterClaimStoresNoSecondCopy(t *testing.T) {
 	}
 }
 
-func TestRunner_RetriesOnlyTemporaryErrors(t *testing.T) {
+func TestRunner_RetriesOnlyRepairableErrors(t *testing.T) {
 	for code, want := range map[protocol.Code][]string{
 		protocol.CodeUnavailable:     {"01:00:00", "02:00:00"},
 		protocol.CodeQuotaExceeded:   {"01:00:00", "02:00:00"},
+		protocol.CodeNotFound:        {"01:00:00", "02:00:00"},
+		protocol.CodeForbidden:       {"01:00:00", "02:00:00"},
 		protocol.CodeExecutionClosed: {"02:00:00"},
 	} {
 		inBubble(t, func(t *testing.T, f *fixture) {

@@ -62,6 +62,8 @@ type record struct {
 	// tick is published, so an error that a retry has overcome disappears.
 	LossError string    `json:"loss_error,omitempty"`
 	LossAt    time.Time `json:"loss_at,omitzero"`
+	// HasSeenRun means that the execution of the schedule's queue has existed. No tick may open it a second time.
+	HasSeenRun bool `json:"has_seen_run,omitempty"`
 	// Removed marks a record that is about to be purged.
 	Removed bool `json:"removed,omitempty"`
 
@@ -123,8 +125,8 @@ type Store struct {
 	Bucket Bucket
 	// CheckJob returns NOT_FOUND if a named queue is not defined, and INVALID_ARGS if it would refuse the data.
 	CheckJob func(ctx context.Context, queue string, data []byte) error
-	// CheckOpen returns EXECUTION_CLOSED if an execution accepts no messages.
-	CheckOpen func(ctx context.Context, execution string) error
+	// Status is Publisher.Status.
+	Status func(ctx context.Context, execution string) (protocol.ExecutionStatus, error)
 	// BrokerKind returns the adapter name of the broker that stores a queue.
 	BrokerKind func(queue string) string
 
@@ -154,10 +156,16 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 	if err := s.checkQueue(ctx, &q.ScheduleSpec); err != nil {
 		return reply, err
 	}
+	runExists, err := s.checkRun(ctx, scope.ExecutionOf(q.Queue))
+	if err != nil {
+		return reply, err
+	}
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (changed bool, err error) {
-		reply.Changed, err = s.define(ctx, r, &q)
+		if reply.Changed, err = s.define(ctx, r, &q); reply.Changed {
+			r.HasSeenRun = r.HasSeenRun || runExists
+		}
 		return reply.Changed, err
 	})
 	if err != nil {
@@ -176,10 +184,19 @@ func (s *Store) checkQueue(ctx context.Context, spec *wire.ScheduleSpec) error {
 	if name, isNamed := scope.NamedQueue(spec.Queue); isNamed {
 		return s.CheckJob(ctx, name, spec.Payload)
 	}
-	if execution, _, err := scope.ParseScoped(spec.Queue); err == nil {
-		return s.CheckOpen(ctx, execution)
-	}
 	return nil
+}
+
+// checkRun reports whether an execution exists, and returns EXECUTION_CLOSED if it accepts no messages. id may be empty.
+func (s *Store) checkRun(ctx context.Context, id string) (exists bool, _ error) {
+	if id == "" {
+		return false, nil
+	}
+	status, err := s.Status(ctx, id)
+	if err == nil && status.State != "" && status.State != protocol.ExecutionOpen {
+		err = protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has the state %s and accepts no messages: use another execution id", id, status.State)
+	}
+	return status.State != "", err
 }
 
 // define applies a request to a record and reports whether the record has changed.
@@ -199,6 +216,7 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
 		r.Cursor, r.RewoundFrom, r.NotBefore = now, time.Time{}, time.Time{}
 	}
+	r.HasSeenRun = r.exists() && r.hasSeenRun() && scope.ExecutionOf(r.Queue) == scope.ExecutionOf(q.Queue)
 	r.ScheduleSpec, r.Actor, r.User, r.UpdatedAt = q.ScheduleSpec, truncate(q.Actor, maxActorBytes), mesh.UserOf(ctx), now
 	r.Removed, r.Failing = false, false
 	return true, nil
