@@ -645,6 +645,7 @@ components:
         Waybill-Signal: {type: string, minLength: 1, description: "In a follow-up with Waybill-After: adds a signal to the members of the join. It has one of these 1 to 16 names, which are separated by spaces."}
         X-Waybill-Signal-Mode: {type: string, enum: [take, peek], default: peek, description: "Whether the wait removes its signal, or leaves it for other waits."}
         Waybill-Signal-Timeout-Ms: {type: string, pattern: "^[1-9][0-9]*$", description: "The time after which the signal's member finishes without a result. At most one year."}
+        Waybill-Late: {type: string, pattern: "^(item|member|held|input:[0-9]+)$", description: "Marks a follow-up that was emitted after its acknowledgment, or an outbox row that a close has overtaken. It is not stored."}
         Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
         x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
         x-schedule-tick: {type: string, description: "Set by a cron schedule to the time of the tick, in RFC 3339 and UTC."}

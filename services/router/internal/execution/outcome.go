@@ -142,6 +142,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	}
 	if r.Summary != nil {
 		r.addSummary(&s)
+		warnOfLateMessages(&s)
 	} else {
 		if r.Final != nil {
 			c.route(scope.Template(r.Final.Queue)).Held++

@@ -79,6 +79,9 @@ func (h *handler) admitPublish(m *nats.Msg, r *route, stamp clientwire.PublishSt
 				return err
 			}
 		}
+		if err := p.extractLate(m.Header); err != nil {
+			return err
+		}
 		if err := p.buildMessage(m, maxPayload); err != nil {
 			return err
 		}

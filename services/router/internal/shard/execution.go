@@ -93,6 +93,9 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 	if err := sh.executions.CheckOwner(scope.ExecutionOf(r.Route.Queue), r.Sender); err != nil {
 		return err
 	}
+	if r.Late != nil {
+		return sh.late.Admit(r)
+	}
 	var from string
 	if parent := sh.auditor.Running(r.Parent); parent != nil {
 		from = parent.Queue.Name
@@ -104,6 +107,9 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 }
 
 func (sh *shard) OnStaged(r *publish.Request) {
+	if r.Late != nil { // it does not run, so it neither resumes its execution nor needs queues on a broker
+		return
+	}
 	var user string
 	if sh.env.Limits.PerUser { // otherwise a publisher chooses its own name
 		user = r.Message.Publisher

@@ -14,11 +14,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/late"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 func (sh *shard) wireItems() {
 	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.remote.Losses}
+	sh.late = late.Table{Ledger: sh.ledger, Auditor: &sh.auditor, Executions: &sh.executions, Joins: &sh.joins, Mover: &sh.mover}
 }
 
 // Items implements broker.Shard.
@@ -73,9 +75,12 @@ func (sh *shard) discardReplaced(e *broker.Entry) bool {
 	return sh.tracker.Discard(e)
 }
 
-// removeIfEnded reports whether e has returned from another service although it is skipped or cancelled. If so, it
+// removeIfEnded reports whether e is late, or has returned from another service although it is skipped or cancelled. If so, it
 // dead-letters or discards e, which is not in its queue yet. m may be nil.
 func (sh *shard) removeIfEnded(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
+	if sh.late.Take(e) {
+		return true
+	}
 	if e.Queue.Counters.Get(ledger.HandoversReceived) == 0 {
 		return false
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/late"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
@@ -46,6 +47,7 @@ type shard struct {
 	emitter      followup.Emitter
 	pressure     backpressure.Controller
 	joins        join.Table
+	late         late.Table
 	room         room.Scheduler
 	signals      signal.Table
 	onceKeys     staging.OnceKeys
@@ -281,6 +283,9 @@ func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlo
 // OnSettling runs before a settlement is staged.
 func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	sh.executions.Touch(q.Name)
+	if cause == ledger.Acknowledged {
+		sh.late.OnAcknowledged(e)
+	}
 	if cause == ledger.ExpiredUnstarted {
 		sh.items.NoteCause(e, cause)
 	}

@@ -38,6 +38,7 @@ func (sh *shard) newSteps() []step {
 		// Advance the executions: store follow-ups, account for items and signals, release joins and decide outcomes.
 		{run: sh.emitter.Tick, deadline: sh.emitter.NextDeadline},
 		{run: sh.remote.Losses.Tick, deadline: sh.remote.Losses.NextDeadline, isRemote: true},
+		{run: sh.late.Tick},
 		{run: sh.items.Tick},
 		{run: sh.unblockSkipped},
 		{run: sh.signals.Tick, deadline: sh.signals.NextDeadline},

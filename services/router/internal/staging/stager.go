@@ -248,7 +248,7 @@ func (st *Stager) checkSupport(p *Publication, q *queue.Queue) error {
 	if err := q.Store().CheckSupport(p.requirements()); err != nil {
 		return err
 	}
-	if p.Due > 0 && q.IsRemote() && st.Queues.Routes.WillBeFIFO(q) && !st.Admission.isRepeat(p) {
+	if p.Due > 0 && p.Late == nil && q.IsRemote() && st.Queues.Routes.WillBeFIFO(q) && !st.Admission.isRepeat(p) {
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot schedule a message for the FIFO queue %s on broker %s, and nothing was stored: "+
 			"publish it when it is due, use the queue type concurrent, or route the queue to builtin", q.Name, q.Remote().ID)
 	}

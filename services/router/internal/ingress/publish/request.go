@@ -39,6 +39,7 @@ type Request struct {
 	Reply   string
 	Size    int64      // bytes of headers and body
 	Wait    *Wait      // nil unless the message of a join waits for a signal
+	Late    *Late      // nil unless the publish has clientwire.HeaderLate
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
 
 	// Sender is the user who publishes to an execution. It is nil for any other message, and if no user is named.
