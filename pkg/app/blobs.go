@@ -42,15 +42,13 @@ type upload struct {
 	senders []*followUp
 }
 
-// add adds a blob of t, unless object is nil. sender is nil unless the blob belongs to a follow-up. add fails after flush.
-func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) error {
+// add adds a blob of t, unless object is nil. sender is nil unless the blob belongs to a follow-up. After flush, add
+// does nothing and returns false.
+func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.isFlushed {
-		return invalidf("cannot emit to %v: the handler has returned; wait for its goroutines before returning", t)
-	}
-	if object == nil {
-		return nil
+	if u.isFlushed || object == nil {
+		return !u.isFlushed
 	}
 	if u.objects == nil {
 		u.objects = map[uploadKey]*upload{}
@@ -60,14 +58,7 @@ func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) error
 		u.objects[key] = &upload{object: object}
 	}
 	u.objects[key].senders = append(u.objects[key].senders, sender)
-	return nil
-}
-
-// isClosed reports whether flush was called.
-func (u *uploads) isClosed() bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.isFlushed
+	return true
 }
 
 // flush stores the blobs with put, except those of dropped follow-ups, and stops at the first error.

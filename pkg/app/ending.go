@@ -42,21 +42,42 @@ func (a *App) CloseExecution(ctx context.Context, execution string, opts ...EndO
 	return a.closeExecution(ctx, execution, nil, opts)
 }
 
+// CloseExecutionTx is like CloseExecution, but inserts the close in a database transaction, without connecting to the mesh.
+// Use it for an execution that has input from EnqueueTx. See [client.CloseTx].
+func (a *App) CloseExecutionTx(ctx context.Context, tx Transaction, execution string, opts ...EndOption) error {
+	return a.closeExecutionTx(ctx, tx, execution, nil, opts)
+}
+
 // closeExecution closes an execution. final may be nil.
 func (a *App) closeExecution(ctx context.Context, execution string, final *outgoing, opts []EndOption) error {
-	s := settings{id: execution}
-	for _, opt := range opts {
-		opt(&s)
-	}
-	if err := s.complete(a, final); err != nil {
-		return err
-	}
-	if err := s.storeBlobs(ctx); err != nil {
+	s, err := a.prepareClose(ctx, execution, final, opts)
+	if err != nil {
 		return err
 	}
 	return s.send(ctx, a, func(c *client.Client) (client.ExecutionStatus, error) {
 		return c.CloseExecutionWith(ctx, execution, client.Ending{Final: s.Final, OnEnd: s.OnEnd})
 	})
+}
+
+// closeExecutionTx inserts the close of an execution in a transaction. final may be nil.
+func (a *App) closeExecutionTx(ctx context.Context, tx Transaction, execution string, final *outgoing, opts []EndOption) error {
+	s, err := a.prepareClose(ctx, execution, final, opts)
+	if err != nil {
+		return err
+	}
+	return client.CloseTx(ctx, tx, execution, client.Ending{Final: s.Final, OnEnd: s.OnEnd})
+}
+
+// prepareClose validates a close, and stores the blob of its final stage.
+func (a *App) prepareClose(ctx context.Context, execution string, final *outgoing, opts []EndOption) (*settings, error) {
+	s := &settings{id: execution}
+	for _, opt := range opts {
+		opt(s)
+	}
+	if err := s.complete(a, final); err != nil {
+		return nil, err
+	}
+	return s, s.storeBlobs(ctx)
 }
 
 // settings describes a start or a close.
@@ -93,9 +114,7 @@ func (s *settings) send(ctx context.Context, a *App, request func(*client.Client
 func (s *settings) storeBlobs(ctx context.Context) error {
 	var blobs uploads
 	for _, m := range s.messages {
-		if err := blobs.add(m.target, m.object, nil); err != nil {
-			return err
-		}
+		blobs.add(m.target, m.object, nil)
 	}
 	return blobs.flush(ctx, func(ctx context.Context, object *blobref.Object) error { return object.Put(ctx) })
 }

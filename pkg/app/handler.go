@@ -157,7 +157,7 @@ func (t *target) serveDelivery(ctx context.Context, d *client.Delivery) error {
 	}
 	encodeResult, err := t.handler.call(ctx, at, payload)
 	if encodeResult != nil && d.KeepsResult() {
-		err = at.uploads.add(t, at.setResult(encodeResult), nil)
+		at.uploads.add(t, at.setResult(encodeResult), nil)
 	}
 	if err != nil {
 		return err

@@ -65,6 +65,11 @@ func (s *JoinStage[A, T, R]) CloseAfter(ctx context.Context, execution string, a
 	return s.stage.CloseAfter(ctx, execution, args, opts...)
 }
 
+// CloseAfterTx is like CloseAfter in a database transaction. See [App.CloseExecutionTx].
+func (s *JoinStage[A, T, R]) CloseAfterTx(ctx context.Context, tx Transaction, execution string, args A, opts ...EndOption) (*Execution[R], error) {
+	return s.stage.CloseAfterTx(ctx, tx, execution, args, opts...)
+}
+
 // Execution returns the handle of the execution with this id, whose result comes from this stage.
 func (s *JoinStage[A, T, R]) Execution(id string) *Execution[R] { return s.stage.Execution(id) }
 
@@ -109,16 +114,15 @@ func emit[A any](ctx context.Context, t *target, as role, args A, opts []client.
 	if f.outer, ok = ctx.Value(joinKey{}).(*followUp); ok {
 		to = f.outer.join
 	}
-	if err = at.uploads.add(t, m.object, f); err == nil {
+	if !at.uploads.add(t, m.object, f) { // the handler has returned
+		err = m.object.Put(context.WithoutCancel(ctx))
+	}
+	if err == nil {
 		err = send(to, m, f)
 	}
 	f.isDropped.Store(err != nil)
 	if err == nil && at.recording != nil {
 		at.recording.addFollowUp(m, f)
-	}
-	if err != nil && at.uploads.isClosed() { // the caller can no longer fail the message with this error
-		at.app.throttledLog.Load().ErrorContext(ctx, "a message was not emitted, because its handler had already returned",
-			append(at.delivery.LogFields(ctx), "error", err)...)
 	}
 	return t.app.withSizeRemedy(err)
 }

@@ -51,8 +51,8 @@ func (s *ResultStage[A, R]) Work(f func(context.Context, A) (R, error), opts ...
 
 // Emit sends a message to this stage from the running stage whose context is ctx, in the same execution. The message is
 // stored if and only if that handler succeeds. Emit does not block. It returns UNSUPPORTED outside a stage's handler,
-// INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit]. A call after the handler has succeeded returns
-// INVALID_ARGS and logs an error.
+// INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit]. A call after the handler has succeeded
+// blocks until the mesh has stored the message as a dead letter.
 func (s *ResultStage[A, R]) Emit(ctx context.Context, args A, opts ...client.PublishOption) error {
 	return emit(ctx, s.target, roleItem, args, opts, func(to emitter, m *outgoing, _ *followUp) error {
 		return to.Emit(s.target.name, m.data, m.opts...)
@@ -130,6 +130,18 @@ func (s *ResultStage[A, R]) CloseAfter(ctx context.Context, execution string, ar
 	return s.Execution(execution), nil
 }
 
+// CloseAfterTx is like CloseAfter in a database transaction. See [App.CloseExecutionTx].
+func (s *ResultStage[A, R]) CloseAfterTx(ctx context.Context, tx Transaction, execution string, args A, opts ...EndOption) (*Execution[R], error) {
+	final, err := encode(s.target, roleFinal, args, nil)
+	if err == nil {
+		err = s.target.app.closeExecutionTx(ctx, tx, execution, final, opts)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Execution(execution), nil
+}
+
 // Execution returns the handle of the execution with this id, whose result comes from this stage.
 func (s *ResultStage[A, R]) Execution(id string) *Execution[R] {
 	return &Execution[R]{ID: id, app: s.target.app}
@@ -144,7 +156,8 @@ func (s *ResultStage[A, R]) Enqueue(ctx context.Context, execution string, args 
 }
 
 // EnqueueTx inserts the message in a database transaction, without connecting to the mesh. The handle's ID is empty if
-// the message may be dropped as a duplicate. See [client.PublishTx].
+// the message may be dropped as a duplicate. Close the execution with App.CloseExecutionTx or CloseAfterTx. See
+// [client.PublishTx].
 func (s *ResultStage[A, R]) EnqueueTx(ctx context.Context, tx Transaction, execution string, args A, opts ...client.PublishOption) (*Handle[R], error) {
 	return enqueueTx[R](ctx, tx, s.target, execution, args, opts)
 }

@@ -64,7 +64,7 @@ func (a *App) Start(ctx context.Context, inputs []Input, opts ...StartOption) (*
 }
 
 // StartTx is like Start, but inserts the start in a database transaction, without connecting to the mesh. The handle's
-// methods return NOT_FOUND until the relay has sent the start. See [client.StartTx].
+// Result and Wait wait for the relay to send the start, and its other methods return NOT_FOUND until then. See [client.StartTx].
 func (a *App) StartTx(ctx context.Context, tx Transaction, inputs []Input, opts ...StartOption) (*Execution[NoResult], error) {
 	return startTx[NoResult](ctx, tx, a, inputs, nil, opts)
 }

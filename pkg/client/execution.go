@@ -49,7 +49,8 @@ func (c *Client) fetchStatus(ctx context.Context, execution string, q clientwire
 
 // CloseExecution declares that an execution has received all of its input, and returns without waiting for the
 // outcome (see WaitExecution). Publishes from outside its handlers then fail with EXECUTION_CLOSED, while
-// follow-ups, retries and redrives continue. Closing cannot be undone. An unknown execution is NOT_FOUND.
+// follow-ups, retries and redrives continue. Closing cannot be undone. An unknown execution is NOT_FOUND. If this
+// process has added input with PublishTx, the error is CONFLICT; use CloseTx.
 //
 // CloseExecution is idempotent, and retries during an outage as Publish does.
 func (c *Client) CloseExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
@@ -62,6 +63,10 @@ func (c *Client) CloseExecution(ctx context.Context, execution string) (Executio
 // An open execution keeps results only for the stages of applications. If another route has acknowledged a message,
 // Delivery.Results therefore returns an error in the final stage.
 func (c *Client) CloseExecutionWith(ctx context.Context, execution string, ending Ending) (status ExecutionStatus, err error) {
+	if outboxInputs.has(execution) {
+		return status, protocol.Errorf(protocol.CodeConflict, "execution %s was not closed, because the close could overtake its input in the table waybill_outbox: "+
+			"close it in a transaction too (CloseTx, CloseExecutionTx or CloseAfterTx)", execution)
+	}
 	var q clientwire.ExecutionCloseRequest
 	if q.Ending, err = ending.encode(ctx, execution); err != nil {
 		return status, err
@@ -136,16 +141,21 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 // WaitExecution logs a warning if the execution cannot finish, for example because a queue is paused, and
 // keeps waiting. If the deadline of ctx passes, it returns the latest status and a TIMEOUT error with those
 // warnings and the awaited signals. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
+// It also waits for the relay to send the rows that this process has inserted for the execution; see StartTx.
 func (c *Client) WaitExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
 	return c.waitExecution(ctx, execution, nil, clientwire.ExecutionStatusRequest{})
 }
 
 func (c *Client) waitExecution(ctx context.Context, execution string, known *ExecutionStatus, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
 	defer watchHandlerWait(ctx, "execution "+execution)()
+	if known == nil && awaitedExecutions.has(execution) {
+		known = &ExecutionStatus{Execution: execution}
+	}
 	return awaitExecution(ctx, known,
 		func(wait time.Duration) (ExecutionStatus, error) {
 			q.WaitMs = wait.Milliseconds()
-			return c.fetchStatus(ctx, execution, q)
+			status, err := c.fetchStatus(ctx, execution, q)
+			return status, awaitedExecutions.check(execution, status.State != protocol.ExecutionOpen, err)
 		},
 		func(warning string) {
 			c.log.Warn("the execution cannot finish yet", "execution", execution, "reason", warning)
@@ -179,6 +189,10 @@ func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait
 			return latest, err
 		default:
 			latest.Warnings = []string{protocol.AsError(err).Message}
+			if errors.Is(err, errNotRelayed) && wait < maxWait { // a relay needs a moment, which deserves no warning
+				waitFor(ctx, nil, time.Until(next))
+				continue
+			}
 		}
 		for _, warning := range latest.Warnings {
 			if !slices.Contains(reported, warning) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strconv"
@@ -23,7 +24,11 @@ import (
 // multiply a pipeline's work. Each follow-up takes effect exactly once.
 //
 // Emit copies data and does not block. Follow-ups keep their order and continue the handler's trace. It is safe
-// for concurrent use until the handler returns, and returns INVALID_ARGS afterwards.
+// for concurrent use.
+//
+// A goroutine that calls Emit after the handler has succeeded is too late for the acknowledgment. Emit then logs an error and
+// blocks like Client.Publish, and the mesh stores the message as a dead letter of the execution. After any other outcome,
+// Emit stores nothing and returns INVALID_ARGS.
 //
 // Emit returns UNSUPPORTED for the delivery of a job or a topic. It returns PAYLOAD_TOO_LARGE if data exceeds the
 // mesh's payload limit, and once the follow-ups would exceed 3.75 MiB, counting about 150 bytes of overhead each, or
@@ -77,7 +82,10 @@ func (d *Delivery) emit(joins membership, route string, data []byte, opts []Publ
 	if err != nil {
 		return err
 	}
-	return d.emitted.add(&f, joins, d.Execution, d.followUpLimit())
+	if err = d.emitted.add(&f, joins, d.Execution, d.followUpLimit()); errors.Is(err, errLate) {
+		return d.publishLate(route, m, joins)
+	}
+	return err
 }
 
 // encodeIn is like encode for a message that must go to a route of the execution.
@@ -140,16 +148,21 @@ type followUpBuffer struct {
 	pending  []pendingFollowUp // all later ones
 	size     int               // the sum of frame.FollowUp.Size
 	isSealed bool
+	// isAcknowledged means that the follow-ups were sent, so that further ones are late.
+	isAcknowledged bool
 
 	payloadLimit uint32 // see frame.Delivery
 }
 
-// add appends f, unless its payload is too large or the total size would exceed limit.
+// add appends f, unless its payload is too large or the total size would exceed limit. It returns errLate if isAcknowledged.
 func (b *followUpBuffer) add(f *frame.FollowUp, joins membership, execution string, limit int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err := b.checkOpenLocked(joins.memberOf, f.Route); err != nil {
 		return err
+	}
+	if b.isAcknowledged {
+		return errLate
 	}
 	if maxPayload := int(cmp.Or(b.payloadLimit, protocol.DefaultMaxPayload)); len(f.Body) > maxPayload {
 		return protocol.Errorf(protocol.CodePayloadTooLarge,
@@ -173,8 +186,8 @@ func (b *followUpBuffer) add(f *frame.FollowUp, joins membership, execution stri
 
 // checkOpenLocked returns an error if nothing can be emitted into j, which may be nil.
 func (b *followUpBuffer) checkOpenLocked(j *Join, route string) error {
-	if b.isSealed {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: the handler has returned; wait for its goroutines before returning", route)
+	if b.isSealed && !b.isAcknowledged {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: the handler has returned, and its attempt has not succeeded", route)
 	}
 	if j.isWithin(joinDropped) {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: its join was dropped, because the function passed to After has failed", route)
@@ -237,11 +250,12 @@ func (b *followUpBuffer) encodeLocked() []byte {
 	return encoded
 }
 
-// seal refuses further follow-ups. It returns their frame if the outcome is an acknowledgment, and nil otherwise.
-func (b *followUpBuffer) seal(outcome protocol.Outcome) (followUps []byte) {
+// seal ends the buffering. It returns the frame of the follow-ups if the outcome is an acknowledgment and the delivery
+// was not revoked, and nil otherwise.
+func (b *followUpBuffer) seal(outcome protocol.Outcome, isRevoked bool) (followUps []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if outcome == protocol.Acknowledged {
+	if b.isAcknowledged = outcome == protocol.Acknowledged && !isRevoked; b.isAcknowledged {
 		followUps = b.encodeLocked()
 	}
 	b.frame, b.pending, b.isSealed = nil, nil, true

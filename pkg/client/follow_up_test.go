@@ -18,7 +18,7 @@ func TestFollowUpBuffer_KeepsAcceptedOnesAtLimit(t *testing.T) {
 	if err := b.add(f, membership{}, "run", limit); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
 		t.Errorf("got %v, want PAYLOAD_TOO_LARGE", err)
 	}
-	for range frame.FollowUps(b.seal(protocol.Acknowledged)) {
+	for range frame.FollowUps(b.seal(protocol.Acknowledged, false)) {
 		stored++
 	}
 	if accepted < 10000 || stored != accepted {

@@ -11,7 +11,7 @@ import (
 )
 
 // Join is a follow-up that is held until its members and all of their descendants have finished. Delivery.After creates
-// one. Its methods are safe for concurrent use until the handler returns.
+// one. Its methods are safe for concurrent use.
 type Join struct {
 	delivery *Delivery
 	outer    *Join  // nil for a join in the delivery's own join

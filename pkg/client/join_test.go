@@ -32,7 +32,7 @@ func TestFollowUpBuffer_NumbersOnlyFilledJoins(t *testing.T) {
 		t.Errorf("got %v in a dropped join, want INVALID_ARGS", err)
 	}
 	var got []string
-	for f := range frame.FollowUps(b.seal(protocol.Acknowledged)) {
+	for f := range frame.FollowUps(b.seal(protocol.Acknowledged, false)) {
 		got = append(got, fmt.Sprint(f.Route, f.Headers[clientwire.HeaderJoin], f.Headers[clientwire.HeaderAfter]))
 	}
 	if want := []string{"first[] []", "outer[] [1]", "inner[1] [2]", "between[] []", "leaf[2] []"}; !slices.Equal(got, want) {

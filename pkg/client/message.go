@@ -86,6 +86,7 @@ type Message struct {
 
 	needsUniqueKey bool   // the UniqueKey option was used, so an empty key is an error
 	onceKey        string // the value of clientwire.HeaderOnceKey
+	late           string // the value of clientwire.HeaderLate
 }
 
 // PublishOption sets a field of the Message being published.
@@ -203,6 +204,9 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	}
 	if m.onceKey != "" {
 		setHeader(msg, clientwire.HeaderOnceKey, m.onceKey)
+	}
+	if m.late != "" {
+		setHeader(msg, clientwire.HeaderLate, m.late)
 	}
 	if m.Priority > 0 {
 		setHeader(msg, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))

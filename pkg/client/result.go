@@ -68,7 +68,8 @@ func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus,
 	// The first reply provides a status for the timeout.
 	for wait := time.Millisecond; ctx.Err() == nil; wait = min(max(2*wait, firstWait), maxWait) {
 		next := time.Now().Add(min(wait, repeatDelay))
-		switch status, err := c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()}); {
+		status, err := c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()})
+		switch err = awaitedHandles.check(handle, status.State != protocol.MessageUnknown, err); {
 		case err == nil && status.Finished:
 			return status, nil
 		case err == nil && status.Reason == protocol.ReasonIncompatible:

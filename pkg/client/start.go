@@ -98,11 +98,21 @@ func firstValues(headers map[string][]string) map[string]string {
 
 // StartEncodedExecution is like StartExecution for a request that is already encoded as JSON, as in an outbox row.
 func (c *Client) StartEncodedExecution(ctx context.Context, execution string, request []byte) (ExecutionStatus, error) {
-	if !json.Valid(request) || bytes.TrimSpace(request)[0] != '{' {
+	if !isJSONObject(request) {
 		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid start request; the execution was not started: send one JSON object")
 	}
 	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: json.RawMessage(request)})
 }
+
+// CloseEncodedExecution is like CloseExecutionWith for a request that is already encoded as JSON, as in an outbox row.
+func (c *Client) CloseEncodedExecution(ctx context.Context, execution string, request []byte) (ExecutionStatus, error) {
+	if !isJSONObject(request) {
+		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid close request; the execution was not closed: send one JSON object")
+	}
+	return c.requestExecution(ctx, execution, statusRequest{action: "close", subject: clientwire.SubjectExecutionClose, body: json.RawMessage(request)})
+}
+
+func isJSONObject(data []byte) bool { return json.Valid(data) && bytes.TrimSpace(data)[0] == '{' }
 
 // RerunExecution is like StartExecution, but starts execution with the stored input and settings of original. It returns
 // NOT_FOUND once those have expired.

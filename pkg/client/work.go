@@ -228,7 +228,7 @@ func (w *Worker) run(d *Delivery) {
 			end.outcome, end.text = protocol.Timeout, cmp.Or(d.timeoutText(), end.text)
 		}
 		end.waited, end.ran = d.startedAt.Sub(d.arrivedAt), max(now.Sub(d.startedAt), time.Microsecond)
-		end.followUps = d.emitted.seal(end.outcome)
+		end.followUps = d.emitted.seal(end.outcome, d.assignment.ended.Load())
 		d.report.seal(&end, func() int { return frame.MaxFollowUpsSize(w.c.nc.MaxPayload()) - len(end.followUps) })
 		if d.assignment.ended.Swap(true) {
 			w.c.session.revalidator.discard(d)

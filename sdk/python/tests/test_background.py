@@ -122,7 +122,7 @@ class BackgroundTest(unittest.TestCase):
                 self.assertRaisesRegex(Exception, "was not emitted|nothing was sent", call, handler)
                 call(lambda: None)
 
-    def test_leftover_of_returned_stage_fails_the_running_one_and_that_of_failed_stage_does_not(self):
+    def test_leftover_of_an_earlier_stage_does_not_fail_the_running_one(self):
         def leave(fails):
             self.context = contextvars.copy_context()
             if fails:
@@ -131,8 +131,7 @@ class BackgroundTest(unittest.TestCase):
         self.assertRaises(KeyError, call, lambda: leave(fails=True))
         call(lambda: self.context.run(emit_quietly, 1))
         call(lambda: leave(fails=False))
-        with self.assertLogs("waybill", "ERROR"):
-            self.assertRaisesRegex(RuntimeError, "was not emitted", call, lambda: self.context.run(emit_quietly, 1))
+        self.assertEqual(emitted(lambda: self.context.run(emit_quietly, 1)), [])
 
     def test_stage_does_not_wait_for_thread_of_library(self):
         self.addCleanup((released := threading.Event()).set)

@@ -9,6 +9,7 @@ from waybill._client._follow_ups import FollowUps, link_to_parent
 from waybill._client._publisher import Outgoing
 from waybill._client._tracker import Tracker
 from waybill._wire._frames import Outcome
+from waybill._wire._message import Signal
 
 
 class FollowUpsTest(unittest.TestCase):
@@ -22,6 +23,24 @@ class FollowUpsTest(unittest.TestCase):
         self.assertRaisesRegex(WaybillError, "PAYLOAD_TOO_LARGE.*reference", delivery.emit, "r", bytes((1 << 20) + 1))
         self.assertEqual(follow_ups.end().follow_ups, b"\x01\x09\x01r\x01\x01h\x01v\x01x")
         self.assertRaisesRegex(WaybillError, "has ended", delivery.emit, "r", "x")
+
+    def test_follow_up_after_acknowledgment_is_published_with_its_kind(self):
+        delivery, sent = Delivery(b""), []
+        delivery._follow_ups = follow_ups = FollowUps("E", b"t", 1024)
+        follow_ups.end(sent.append)
+        with self.assertLogs("waybill", "ERROR"):
+            delivery.emit("r", "x", group="g")
+            with delivery._join("sum", b"", {}, Signal("approval", 1)):
+                delivery.emit("r", "x")
+        late = {"Waybill-Parent": "t"}
+        self.assertEqual(
+            [(item.message.to.name, item.headers) for item in sent],
+            [
+                ("/queue/E/r", late | {"Waybill-Late": "item", "Waybill-Group": "g"}),
+                ("/queue/E/sum", late | {"Waybill-Late": "held"}),
+                ("/queue/E/r", late | {"Waybill-Late": "member"}),
+            ],
+        )
 
     def test_only_running_handler_is_parent_within_its_execution(self):
         def parent(to):

@@ -80,7 +80,7 @@ export type {
   WorkOptions,
 } from "./client/options.js";
 export type { ScopedClient } from "./client/scoped.js";
-export { publishTx, type Transaction } from "./client/transaction.js";
+export { closeTx, publishTx, type Transaction } from "./client/transaction.js";
 export type { Worker } from "./client/worker.js";
 export { type AuthOptions, authFromEnv } from "./wire/auth.js";
 export { type Codec, jsonCodec } from "./wire/codec.js";

@@ -136,11 +136,12 @@ test("errors name the remedy for a missing or invalid store", async () => {
 test("a transaction inserts the reference after the upload", async (t) => {
   const directory = temporaryPath(t);
   const message = stagesOf(directory).reader.message("E", { text });
-  const query = t.mock.fn(async (_: string, values: unknown[]) => {
+  const query = t.mock.fn(async (statement: string, values: unknown[]) => {
+    if (statement.startsWith("LOCK")) return;
     assert.deepEqual([values[3], readFileSync(join(directory, sha256(json)), "utf8")], [data, json]);
   });
   await publishTx({ query }, message.to, message.data);
-  assert.equal(query.mock.callCount(), 1);
+  assert.equal(query.mock.callCount(), 2);
 });
 
 test("an upload delays only the later publishes to its destination", async () => {

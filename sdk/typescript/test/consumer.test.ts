@@ -48,7 +48,8 @@ function setUp(handler: Handler, limit: number | "unset" = 1) {
   const revalidator = new Revalidator(connection, tracker, "w", new Tasks(assert.ifError));
   const scheduler = new Scheduler(() => tracker.flush(), new Tasks(assert.ifError));
   const loop = new LoopMonitor();
-  const runtime = { connection, tracker, revalidator, scheduler, loop, tracing: new Tracing(), drainTimeoutMs: 0 };
+  const settings = { tracing: new Tracing(), drainTimeoutMs: 0, publishLate: () => assert.fail("got a late emit") };
+  const runtime = { connection, tracker, revalidator, scheduler, loop, ...settings };
   const origin = { execution: "E", route: "q" };
   const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, { handler });
   const deliver = (token: string, timeoutMs = 0, keepsResult = false) =>
@@ -176,9 +177,7 @@ test("only unconfirmed outcomes are sent again", () => {
 });
 
 test("every copy of an acknowledgment has the accepted follow-ups", async () => {
-  let ended: Delivery | undefined;
   const { tracker, deliver, outcomes, frames } = setUp((delivery) => {
-    ended = delivery;
     const data = Buffer.from("x");
     delivery.emit("/queue/r", data, { headers: { h: "v" } });
     data.fill(0);
@@ -188,7 +187,6 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
   });
   deliver("t");
   await setImmediate();
-  assert.throws(() => ended?.emit("r", "x"), /has ended/);
   assert.equal(outcomes().t?.follow_ups, true);
   tracker.flush();
   tracker.resendUnconfirmed();

@@ -1,5 +1,6 @@
 import { LazyAbort } from "../src/client/delivery.js";
 import { invoke } from "../src/client/invoke.js";
+import type { PublishLate } from "../src/client/late-emits.js";
 import type { Declaration } from "../src/index.js";
 import type { Settlement, WireDelivery } from "../src/wire/frames.js";
 
@@ -16,6 +17,7 @@ export function wireDelivery(fields: Partial<WireDelivery>): WireDelivery {
 export function deliver(
   { spec, target }: Declaration<never, unknown>,
   fields: Partial<WireDelivery> = {},
+  publishLate: PublishLate = () => Promise.reject(new Error("got a late follow-up, want none")),
 ): Promise<Settlement> {
   const invocation = {
     source: spec.source,
@@ -23,5 +25,6 @@ export function deliver(
     wire: wireDelivery(fields),
     maxPayload: 1 << 20,
   };
-  return invoke(target, invocation, { abort: new LazyAbort(), reportProgress() {}, reportStack() {} }, spec.host.log);
+  const control = { abort: new LazyAbort(), reportProgress() {}, reportStack() {} };
+  return invoke(target, invocation, control, spec.host.log, publishLate);
 }

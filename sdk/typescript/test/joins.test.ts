@@ -71,19 +71,33 @@ test("an unawaited join fails the attempt instead of running early", async () =>
   assert.match(settlement.text, /await it/);
 });
 
-test("an emit after a success is logged once, even if its error is caught", async (t) => {
+test("each emit after a success is published as late, and one after a failure is refused", async (t) => {
   const error = t.mock.fn();
   const logged = createApp("joins", { logger: { debug() {}, info() {}, warn() {}, error } });
   let late = () => {};
-  const stage = logged.stage("late", {}, ({ fails }: { fails: boolean }, { emit }) => {
-    late = () => emit(item, { n: 1 });
+  const stage = logged.stage("late", {}, ({ fails }: { fails: boolean }, { emit, after }) => {
+    late = () => {
+      emit(item, { n: 1 });
+      after(sum, { n: 2 }, () => emit(item, { n: 3 }));
+    };
     return fails && new Error("the retry emits again");
   });
-  for (const fails of [true, false]) {
-    await deliver(stage, { data: Buffer.from(JSON.stringify({ fails })) });
-    for (let i = 0; i < 2; i++) assert.throws(late, /message for joins.item was not emitted/);
-    assert.equal(error.mock.callCount(), fails ? 0 : 1);
-  }
+  const sent: string[] = [];
+  const run = (fails: boolean) =>
+    deliver(stage, { token: "t", data: Buffer.from(JSON.stringify({ fails })) }, async ({ to, data, headers }) =>
+      sent.push(`${to.name} ${data} ${headers.map(([, value]) => value)}`),
+    );
+  await run(true);
+  assert.throws(late, /message for joins.item was not emitted/);
+  await run(false);
+  late();
+  await setImmediate();
+  assert.deepEqual(sent, [
+    '/queue/E/joins.item {"n":1} item,t',
+    '/queue/E/joins.sum {"n":2} held,t',
+    '/queue/E/joins.item {"n":3} member,t',
+  ]);
+  assert.equal(error.mock.callCount(), 1);
 });
 
 test("a callback that has lost its context fails the attempt only if it may belong to a join", async () => {

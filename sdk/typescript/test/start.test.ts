@@ -14,7 +14,9 @@ const unusedTx = { query: () => assert.fail("got a query, want none") };
 
 test("startTx inserts the start request, without a connection", async () => {
   const rows: unknown[][] = [];
-  const tx = { query: async (_: string, values: unknown[]) => rows.push(values) };
+  const tx = {
+    query: async (statement: string, values: unknown[]) => statement.startsWith("INSERT") && rows.push(values),
+  };
   const options = { final: total, onEnd: finished, deadlineMs: 1, resumableMs: 1000, retentionMs: 3 };
   const run: Run<number> = await split.startTx(tx, input, options);
   assert.equal(rows[0]?.[0], `/start/${run.id}`);

@@ -97,9 +97,12 @@ func TestEmit_FromGoroutineIsStoredOrReported(t *testing.T) {
 	mesh.Serve(shop)
 	wantResult(t, must(scale.StartAfter(ctx, order{ID: 1}, []app.Input{split.Input(order{})})), 10)
 	late := <-ended
-	for _, err := range []error{leaf.Emit(late, order{}), scale.Emit(late, order{}), scale.EmitOn(late, client.Signal{Name: "a"}, order{})} {
-		wantText(t, err, "INVALID_ARGS", "the handler has returned")
-		wantText(t, log.await(t, "was not emitted"), "level=ERROR", "stage=shop.split")
+	if err := errors.Join(leaf.Emit(late, order{}), scale.Emit(late, order{}), scale.EmitOn(late, client.Signal{Name: "a"}, order{})); err != nil {
+		t.Fatal(err)
+	}
+	wantText(t, log.await(t, "emitted after its handler had returned"), "level=ERROR", "stage=shop.split")
+	if got := must(shop.Execution(app.Delivery(late).Execution).Status(ctx)); got.State != protocol.ExecutionSucceeded || got.Failed != 3 {
+		t.Errorf("got %+v, want a success that reports 3 failed items", got)
 	}
 }
 

@@ -69,7 +69,7 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 		run(t, "mypy", "src/waybill")
 		run(t, "mypy", repo.Path("examples/import"))
 	})
-	for _, name := range []string{"app", "runs", "worker", "handlers", "hosts", "django", "shop", "import"} {
+	for _, name := range []string{"app", "runs", "late", "worker", "handlers", "hosts", "django", "shop", "import"} {
 		t.Run(name, func(t *testing.T) {
 			run(t, "pytest", "-p", "no:django", "tests/integration/test_"+name+".py")
 		})

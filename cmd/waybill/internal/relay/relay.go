@@ -7,6 +7,7 @@ package relay
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync"
@@ -49,6 +50,8 @@ type store interface {
 type publisher interface {
 	PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error)
 	StartEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
+	CloseEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
+	ExecutionStatus(ctx context.Context, execution string) (client.ExecutionStatus, error)
 	Err() error
 	isConnected() bool
 }
@@ -158,7 +161,7 @@ func (r *Relay) drain(ctx, publishing context.Context, destination string) {
 		switch {
 		case err != nil:
 			limit = 1 // a retry is likely to fail again
-			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil {
+			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil && !errors.Is(err, errInputPending) {
 				r.log.Warn("failed to publish rows; retrying", "destination", destination, "error", err)
 			}
 		case len(result.published)+len(result.refused) == 0 && r.retire(destination):
@@ -193,7 +196,9 @@ func (r *Relay) forward(ctx, publishing context.Context, destination string, lim
 	err = r.table.claim(claiming, destination, limit, func(rows []row) outcome {
 		starting, cancel := context.WithTimeout(ctx, batchDuration)
 		defer cancel()
-		if execution, isStart := strings.CutPrefix(destination, client.OutboxStartPrefix); isStart {
+		if execution, isClose := closedBy(destination); isClose {
+			result = r.close(publishing, execution, &rows[0])
+		} else if execution, isStart := strings.CutPrefix(destination, client.OutboxStartPrefix); isStart {
 			result = r.start(publishing, execution, &rows[0])
 		} else {
 			result = r.publish(starting, publishing, destination, rows)
@@ -211,7 +216,13 @@ func (r *Relay) forward(ctx, publishing context.Context, destination string, lim
 // start sends the start request in a row. Repeating it is harmless, because an equal request for the same id succeeds.
 // One row forms a batch, because an execution rarely has more.
 func (r *Relay) start(ctx context.Context, execution string, request *row) outcome {
-	switch _, err := r.mesh.StartEncodedExecution(ctx, execution, request.payload); {
+	_, err := r.mesh.StartEncodedExecution(ctx, execution, request.payload)
+	return r.outcomeOfRequest(request, err)
+}
+
+// outcomeOfRequest returns the outcome of a start or a close, to which the mesh has replied with err.
+func (r *Relay) outcomeOfRequest(request *row, err error) outcome {
+	switch {
 	case err == nil:
 		return outcome{published: []int64{request.id}}
 	case (isRefusal(err) || protocol.CodeOf(err) == protocol.CodeConflict) && r.mesh.Err() == nil:
@@ -243,6 +254,7 @@ func (r *Relay) publish(starting, publishing context.Context, destination string
 			}
 		}
 		replies, _ := r.mesh.PublishMany(publishing, messages) // each result has its own error
+		r.resendOvertaken(publishing, sent, messages, replies)
 		for i, reply := range replies {
 			switch {
 			case reply.Err == nil:

@@ -289,3 +289,11 @@ func TestParseURL_ResolvesAndHidesSecrets(t *testing.T) {
 		}
 	}
 }
+
+func (f *fake) CloseEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error) {
+	return f.StartEncodedExecution(ctx, execution, request)
+}
+
+func (*fake) ExecutionStatus(context.Context, string) (client.ExecutionStatus, error) {
+	return client.ExecutionStatus{}, nil
+}

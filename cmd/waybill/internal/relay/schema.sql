@@ -1,7 +1,8 @@
 -- The messages that `waybill relay` has not published yet. Needs PostgreSQL 14 or later.
 CREATE TABLE IF NOT EXISTS waybill_outbox (
     id            bigint GENERATED ALWAYS AS IDENTITY,
-    -- /jobs/QUEUE, /queue/EXECUTION/ROUTE, /topic/TOPIC, or /start/EXECUTION with a start request as the payload
+    -- /jobs/QUEUE, /queue/EXECUTION/ROUTE, /topic/TOPIC, or /start/EXECUTION or /start/EXECUTION/close with that
+    -- request as the payload
     destination   text NOT NULL CHECK (destination ~ '^/(jobs|queue|topic|start)/.'),
     -- A job needs a function. Its namespace is "default" if null.
     function      text CHECK ((function IS NOT NULL) = (destination LIKE '/jobs/%')),

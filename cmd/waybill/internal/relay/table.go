@@ -183,7 +183,7 @@ func (t *Table) listen(ctx context.Context, wake func(destination string)) error
 
 // claim locks a destination and passes up to limit of its publishable rows to publish, oldest first. It then deletes
 // the published rows and stores the errors of the refused ones. It does not call publish if there are no such rows
-// or another relay holds the lock.
+// or another relay holds the lock, and returns errInputPending for a close that must wait.
 func (t *Table) claim(ctx context.Context, destination string, limit int, publish func([]row) outcome) error {
 	err := pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{BeginQuery: beginClaim}, func(tx pgx.Tx) error {
 		var isLocked bool
@@ -199,6 +199,9 @@ func (t *Table) claim(ctx context.Context, destination string, limit int, publis
 			return r, err
 		})
 		if err != nil || len(rows) == 0 {
+			return err
+		}
+		if err := checkNoInput(ctx, tx, destination); err != nil {
 			return err
 		}
 		result, batch := publish(rows), &pgx.Batch{}

@@ -37,7 +37,7 @@ from waybill._client._handle import (
 )
 from waybill._client._receipt import BatchError, Receipt
 from waybill._client._run import Run, RunCancelled, RunError, RunFailed, RunOptions
-from waybill._client._transaction import publish_tx, publish_tx_async
+from waybill._client._transaction import close_tx, close_tx_async, publish_tx, publish_tx_async
 from waybill._wire._auth import Auth
 from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
 from waybill._wire._errors import Cancelled, Code, Duration, Outcome, Reject, RetryAfter, Snooze, WaybillError
@@ -129,6 +129,8 @@ __all__ = [
     "WaybillError",
     "WorkOptions",
     "Worker",
+    "close_tx",
+    "close_tx_async",
     "connect",
     "connect_sync",
     "current_delivery",

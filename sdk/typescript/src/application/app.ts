@@ -39,6 +39,7 @@ import type { Host, Spec } from "./spec.js";
 import {
   type CloseRunOptions,
   closeRun,
+  closeRunTx,
   type StartOptions,
   type StartTxOptions,
   startRun,
@@ -242,8 +243,8 @@ export class App {
 
   /**
    * Inserts a start into the table `waybill_outbox`, without a connection to the mesh. `waybill relay` starts the run if
-   * the transaction commits. Until then, the methods of the handle reject with NOT_FOUND. The driver's errors pass
-   * through, and errors that only the mesh can detect are later stored in the row.
+   * the transaction commits. The handle's `result` and `wait` wait for that, and its other methods reject with NOT_FOUND
+   * until then. The driver's errors pass through, and errors that only the mesh can detect are later stored in the row.
    *
    * @throws INVALID_ARGS or PAYLOAD_TOO_LARGE for an invalid input or option. The transaction is unchanged.
    */
@@ -261,6 +262,15 @@ export class App {
    */
   closeExecution<R = unknown>(id: string, options: CloseRunOptions<R> = {}): Promise<Run<R>> {
     return closeRun(this.#host, id, options);
+  }
+
+  /** Like `closeExecution`, in a database transaction. Use it for a run with input from `publishTx`; see `closeTx`. */
+  closeExecutionTx<R = unknown>(
+    tx: Transaction,
+    id: string,
+    options: Pick<CloseRunOptions<R>, "final" | "onEnd"> = {},
+  ): Promise<Run<R>> {
+    return closeRunTx(this.#host, tx, id, options);
   }
 
   /**
@@ -310,7 +320,7 @@ export class App {
   /** @internal Runs a handler in this process. The app must declare the invocation's source. */
   invoke(invocation: Invocation, control: Control): Promise<Settlement> {
     const { target } = this.declarations.get(invocation.source) as Declaration<never, unknown>;
-    return invoke(target, invocation, control, this.log);
+    return invoke(target, invocation, control, this.log, async (late) => (await this.client()).publishLate(late));
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */

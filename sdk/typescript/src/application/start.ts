@@ -1,6 +1,6 @@
 import { packEnding, requestExecution } from "../client/execution.js";
 import { explicitLimit, type RequestOptions, rules } from "../client/options.js";
-import type { Transaction } from "../client/transaction.js";
+import { closeTx, insertRequest, type Transaction } from "../client/transaction.js";
 import { limitOf } from "../wire/async.js";
 import { invalidArgs, WaybillError } from "../wire/errors.js";
 import { sizeOf } from "../wire/follow-ups.js";
@@ -17,7 +17,6 @@ import { newRunId, type RerunOptions, Run, rerunRules } from "./run.js";
 import type { Host } from "./spec.js";
 
 const maxInputBytes = 512 << 10;
-const insert = "INSERT INTO waybill_outbox (destination, payload) VALUES ($1, $2)";
 
 /** The options of a run that a transaction starts. Its result has the type R. */
 export interface StartTxOptions<R = unknown> extends EndingOptions<R>, Pick<RerunOptions, "execution"> {
@@ -88,7 +87,7 @@ export async function startRunTx<R>(
     throw new WaybillError("PAYLOAD_TOO_LARGE", `${fault}: ${sizeRemedy}`);
   }
   await uploadBlobs(messages, limitOf(Infinity));
-  await tx.query(insert, [`/start/${run.id}`, Buffer.from(JSON.stringify(request))]);
+  await insertRequest(tx, run.id, request);
   return run;
 }
 
@@ -100,6 +99,14 @@ export async function closeRun<R>(host: Host, id: string, options: CloseRunOptio
   const { client } = await host.link();
   await client.closeExecution(id, { ...ending, timeoutMs: options.timeoutMs, signal: options.signal });
   return run;
+}
+
+/** @internal Implements `App.closeExecutionTx`. */
+export async function closeRunTx<R>(host: Host, tx: Transaction, id: string, options: EndingOptions): Promise<Run<R>> {
+  is.checkOptions("closeExecutionTx", options, endingRules);
+  const { ending, finalSpec } = endingOf(id, options);
+  await closeTx(tx, id, ending);
+  return new Run<R>(host, id, finalSpec?.result);
 }
 
 /** Returns the handle of a new run and its first route. encode returns the request, with the current trace context. */

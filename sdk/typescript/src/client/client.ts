@@ -32,6 +32,7 @@ import {
 } from "./functions.js";
 import type { Receipt } from "./handle.js";
 import { checkHandle, MessageHandle } from "./handle.js";
+import type { PublishLate } from "./late-emits.js";
 import {
   type CloseExecutionOptions,
   type ConnectOptions,
@@ -163,7 +164,7 @@ export class Client {
     this.#declarer = new Declarer(connection);
     const { codec = nativeCodec, drainTimeoutMs = 25_000 } = options;
     const identity = { name, namespace: this.#namespace, liveness_timeout_ms: options.livenessTimeoutMs };
-    this.#session = new Session(connection, this.#tracing, drainTimeoutMs, codec, identity, executor);
+    this.#session = new Session(connection, this.#tracing, drainTimeoutMs, codec, identity, executor, this.publishLate);
     connection.on("ended", () => {
       // The credentials are no longer valid. No outcome can be sent, so the handlers are aborted at once.
       this.#closing ??= this.#close(AbortSignal.abort()).catch((error: unknown) => {
@@ -176,6 +177,14 @@ export class Client {
   get isHung(): boolean {
     return this.#session.shared?.line.isHung ?? false;
   }
+
+  /** @internal Publishes a follow-up that was emitted after its handler's acknowledgment. */
+  readonly publishLate: PublishLate = ({ to, data, headers: entries }) => {
+    const headers = newHeaders();
+    for (const [name, value] of entries) headers.set(name, value);
+    const request = { timeoutMs: this.#connection.defaultTimeoutMs, signal: undefined, isUnsampled: false };
+    return this.#publisher.publish({ ...request, to, data, headers, hasDedupId: headers.has("Nats-Msg-Id") });
+  };
 
   /** @internal Makes this client a worker of an application. Call it before the first subscription. */
   declareApplication(name: string, declared: readonly DeclaredQueue[], jobCount: number, concurrency: number): void {

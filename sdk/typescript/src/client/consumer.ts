@@ -8,6 +8,7 @@ import { maxTimerMs } from "../wire/validate.js";
 import { Capacity } from "./capacity.js";
 import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
+import type { PublishLate } from "./late-emits.js";
 import { Running } from "./limiter.js";
 import { Line, type LineOwner } from "./line.js";
 import type { LoopMonitor } from "./loop-monitor.js";
@@ -42,6 +43,7 @@ export interface Runtime {
   readonly loop: LoopMonitor | undefined;
   readonly tracing: Tracing;
   readonly drainTimeoutMs: number;
+  readonly publishLate: PublishLate;
   readonly shared?: { readonly executor: Executor; readonly line: Line } | undefined;
 }
 
@@ -184,7 +186,7 @@ export class Consumer {
     const ended = withContext(ctx, () =>
       shared
         ? shared.executor.run(invocation, control, () => this.#suspendTimeout(attempt, control))
-        : invoke(this.target, invocation, control, connection.log),
+        : invoke(this.target, invocation, control, connection.log, this.runtime.publishLate),
     );
     const finish = (settlement: Settlement) => {
       this.#settle(attempt, settlement);

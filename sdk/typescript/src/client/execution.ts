@@ -7,6 +7,7 @@ import { queuePrefix } from "../wire/names.js";
 import { decodeReply, exchange, requestService } from "../wire/request.js";
 import { checkOptions, signalName } from "../wire/validate.js";
 import { decodeStatus, type ExecutionStatus } from "./execution-status.js";
+import { awaited, outboxInputs, outlastRelay } from "./inserted.js";
 import type { CloseExecutionOptions, RequestOptions, SignalOptions } from "./options.js";
 import { WaitLog } from "./wait-log.js";
 
@@ -70,6 +71,11 @@ export async function requestExecution(
   body: { wait_ms?: number; all?: boolean; [field: string]: unknown },
   { timeoutMs = requestTimeoutMs, signal }: RequestOptions,
 ): Promise<ExecutionStatus> {
+  if (verb === "close" && outboxInputs.has(execution)) {
+    const cause = "the close could overtake its input in the table waybill_outbox";
+    const remedy = "close it in a transaction too, with app.closeExecutionTx or closeTx";
+    throw new WaybillError("CONFLICT", `execution ${execution} was not closed, because ${cause}: ${remedy}`);
+  }
   const action = `${verb === "status" ? "read the status of" : verb} execution ${execution}`;
   const limit = limitOf(timeoutMs, signal);
   const policy = { repeats: true, holdMs: body.wait_ms ?? 0 };
@@ -96,9 +102,11 @@ export async function awaitFinished(
   const waitLog = new WaitLog(connection.log, "execution", execution);
   for (;;) {
     try {
-      const body = { ...wanted, wait_ms: Math.min(maxHoldMs, remainingMs()) };
+      const hold = { holdMs: Math.min(maxHoldMs, remainingMs()), signal };
       const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
-      const status = await requestExecution(connection, "status", execution, body, { timeoutMs, signal });
+      const status = await outlastRelay(awaited.executions, execution, hold, (holdMs) =>
+        requestExecution(connection, "status", execution, { ...wanted, wait_ms: holdMs }, { timeoutMs, signal }),
+      );
       if (status.finished) return status;
       const { ready, inFlight, delayed, inHandover } = status;
       counts = `${ready} ready, ${inFlight} in flight, ${delayed} delayed, ${inHandover} in handover`;

@@ -6,6 +6,7 @@ import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js
 import { requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { checkOptions } from "../wire/validate.js";
+import { awaited, outlastRelay } from "./inserted.js";
 import { explicitLimit, type RequestOptions, rules } from "./options.js";
 import { WaitLog } from "./wait-log.js";
 
@@ -161,9 +162,11 @@ export class MessageHandle<R = Uint8Array> {
     for (;;) {
       let cause: string;
       try {
-        const body = { wait_ms: Math.max(Math.min(maxHoldMs, remainingMs()), 1) };
+        const hold = { holdMs: Math.max(Math.min(maxHoldMs, remainingMs()), 1), signal };
         const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
-        latest = await this.#request("status", body, { timeoutMs, signal });
+        latest = await outlastRelay(awaited.handles, this.id, hold, (holdMs) =>
+          this.#request("status", { wait_ms: holdMs }, { timeoutMs, signal }),
+        );
         if (latest.finished) return latest;
         cause = [`its state is ${latest.state}`, ...warningsOf(latest)].join("; ");
       } catch (error) {

@@ -2,7 +2,7 @@
 
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import { errorText, RejectError, truncate } from "../wire/errors.js";
-import { encodeFollowUps, FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
+import { encodeFollowUps, type FollowUp, FollowUps, handlerEnded, maxAttachedBytes } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
 import { encodePayload, type Payload } from "../wire/message.js";
@@ -10,6 +10,7 @@ import { BlobReadError, maxInlineBytes, type Packed, uploadBlobs } from "../wire
 import { activeContext } from "../wire/tracing.js";
 import type { LazyAbort, Origin } from "./delivery.js";
 import { acknowledged, deliveryFields, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
+import { LateEmits, type PublishLate } from "./late-emits.js";
 
 const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
 const FAILED: unique symbol = Symbol.for("waybill.FAILED");
@@ -46,8 +47,10 @@ export interface Control {
   reportProgress(json: string): void;
   /** Records where the handler was when it timed out. */
   reportStack(stack: string): void;
-  /** An executor can set it. It is called if a handler emits after it has succeeded. */
+  /** An executor can set it. It is called if a handler emits after it has succeeded, and can still fail the attempt. */
   onLateEmit?: (error: unknown) => void;
+  /** An executor sets it if it has reported a failure, even though the handler may have succeeded. */
+  hasFailed?: boolean;
   /** An executor can set it. It must call abort, and resolve once the stack is reported or cannot be obtained. */
   onTimeout?: (abort: () => void) => Promise<void>;
 }
@@ -72,7 +75,13 @@ const nextOutageWarning = new WeakMap<Logger, number>();
 const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
 
 /** Runs a handler. The promise is never rejected. */
-export function invoke(target: Target, invocation: Invocation, control: Control, log: Logger): Promise<Settlement> {
+export function invoke(
+  target: Target,
+  invocation: Invocation,
+  control: Control,
+  log: Logger,
+  publishLate: PublishLate,
+): Promise<Settlement> {
   const { origin, wire, maxPayload } = invocation;
   const { route, execution = wire.execution } = origin;
   const emitted = route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
@@ -84,9 +93,14 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
     warnOfOutage("the blob store is unavailable; snoozing messages", error, invocation, log);
     return { outcome: "snoozed", text: errorText(error), retryAfterMs: outageSnoozeMs };
   };
-  const onLateEmit = (error: unknown) => {
-    log.error("a handler emitted a message after it had returned", failureFields(invocation, error));
-    control.onLateEmit?.(error);
+  let uploaded: Promise<Settlement> | undefined;
+  let late: LateEmits | undefined;
+  const onLateEmit = (followUp: FollowUp) => {
+    checkAcknowledged(control, followUp);
+    const origin = { execution: execution as string, token: wire.token };
+    late ??= new LateEmits(origin, publishLate, log, logFields(invocation));
+    if (uploaded) void uploaded.then(({ outcome }) => (outcome === "acknowledged" ? late?.send(followUp) : undefined));
+    else void late.send(followUp);
   };
   const acknowledge = (output: unknown) => {
     const messages = emitted?.end(onLateEmit) ?? [];
@@ -112,7 +126,8 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
     // Only the upload is repeated, because another attempt would repeat the handler's effects.
     const onRetry = (error: unknown) =>
       warnOfOutage("the blob store is unavailable; retrying uploads", error, invocation, log);
-    return (uploadBlobs(large, delivery.transferLimit(), onRetry) as Promise<void>).then(() => settlement, fail);
+    uploaded = (uploadBlobs(large, delivery.transferLimit(), onRetry) as Promise<void>).then(() => settlement, fail);
+    return uploaded;
   };
   const succeed = (output: unknown) => {
     try {
@@ -128,12 +143,20 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   }
 }
 
+/** Throws INVALID_ARGS if the attempt that has emitted a late follow-up has failed, or if its executor fails it now. */
+function checkAcknowledged(control: Control, { route }: FollowUp): void {
+  const error = handlerEnded(route);
+  control.onLateEmit?.(error);
+  const abort = control.abort.reason?.kind;
+  if (control.hasFailed || (abort && abort !== "shutdown")) throw error;
+}
+
+function logFields(invocation: Invocation): Record<string, unknown> {
+  return { ...sourceField(invocation.source, invocation.origin), ...deliveryFields(invocation, activeContext()) };
+}
+
 function failureFields(invocation: Invocation, error: unknown): Record<string, unknown> {
-  return {
-    ...sourceField(invocation.source, invocation.origin),
-    ...deliveryFields(invocation, activeContext()),
-    error: errorText(error),
-  };
+  return { ...logFields(invocation), error: errorText(error) };
 }
 
 function warnOfOutage(message: string, error: unknown, invocation: Invocation, log: Logger): void {

@@ -94,6 +94,7 @@ export class Session implements Runtime {
     readonly codec: Codec,
     private readonly identity: Identity,
     executor: Executor | undefined,
+    readonly publishLate: Runtime["publishLate"],
   ) {
     this.#inbox = connection.newInbox();
     this.#tasks = new Tasks((error) => connection.log.error("worker task failed", { error: errorText(error) }));

@@ -4,10 +4,15 @@ import { limitOf } from "../wire/async.js";
 import { invalidArgs } from "../wire/errors.js";
 import type { Destination, MessageOptions, Payload } from "../wire/message.js";
 import { handleOf, headerRecord, messageRules, packPayload } from "../wire/message.js";
+import { checkName, queuePrefix } from "../wire/names.js";
+import { uploadBlobs } from "../wire/packed.js";
 import { uuidV7 } from "../wire/uuid.js";
 import { checkOptions, withMethods } from "../wire/validate.js";
+import { packEnding } from "./execution.js";
+import { awaited, outboxInputs } from "./inserted.js";
+import { type CloseExecutionOptions, rules } from "./options.js";
 
-/** The connection of an open PostgreSQL transaction, such as a client of `pg`. A pool is outside the transaction. */
+/** The connection of an open PostgreSQL transaction, such as a client of `pg`. A pool is refused. */
 export interface Transaction {
   query(text: string, values: unknown[]): PromiseLike<unknown>;
 }
@@ -16,6 +21,10 @@ export interface Transaction {
 const insert =
   "INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers) " +
   "VALUES ($1, $2, $3, $4, $5, $6, $7::text::jsonb)";
+const insertRequestRow = "INSERT INTO waybill_outbox (destination, payload) VALUES ($1, $2)";
+// An insert takes this lock anyway. Outside a transaction, PostgreSQL refuses it with the SQLSTATE below.
+const requireTransaction = "LOCK TABLE waybill_outbox IN ROW EXCLUSIVE MODE";
+const noActiveTransaction = "25P01";
 
 /**
  * Inserts a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits. No
@@ -25,7 +34,8 @@ const insert =
  *
  * The driver's errors pass through. Errors that only the mesh can detect are later stored in the row.
  *
- * @throws the same errors as `Client.publish` for an invalid option or job input. The transaction is unchanged.
+ * @throws the same errors as `Client.publish` for an invalid option or job input, and INVALID_ARGS for a pool or a
+ * connection without a transaction. The transaction is unchanged.
  */
 export async function publishTx(
   tx: Transaction,
@@ -50,9 +60,52 @@ export async function publishTx(
   const payload = Buffer.from(packed.data);
   if (functionId && payload.length > 0) checkJson(payload);
   await packed.blob?.upload(limitOf(Infinity));
-  await tx.query(insert, [to.name, namespace, functionId, payload, group, dedupId, JSON.stringify(headers)]);
+  await insertRow(tx, insert, [to.name, namespace, functionId, payload, group, dedupId, JSON.stringify(headers)]);
+  if (to.name.startsWith(queuePrefix)) outboxInputs.add(to.name.slice(queuePrefix.length, to.name.lastIndexOf("/")));
   const mayBeDropped = !dedupId.endsWith(messageId) || packed.onceKey || (options.uniqueKey && !options.replace);
-  return mayBeDropped ? "" : handleOf(to, messageId);
+  if (mayBeDropped) return "";
+  const handle = handleOf(to, messageId);
+  if (handle) awaited.handles.add(handle);
+  return handle;
+}
+
+/**
+ * Like `publishTx`, for `Client.closeExecution`. The relay sends the close once no row with input for the execution is
+ * left, so it follows every `publishTx` of this transaction and of those that have committed earlier.
+ */
+export async function closeTx(
+  tx: Transaction,
+  execution: string,
+  options: Pick<CloseExecutionOptions, "final" | "onEnd"> = {},
+): Promise<void> {
+  withMethods("query")(tx, "transaction");
+  checkOptions("closeTx", options, { final: rules.closeExecution.final, onEnd: rules.closeExecution.onEnd });
+  const { wire, messages } = packEnding(checkName("execution", execution), options);
+  await uploadBlobs(messages, limitOf(Infinity));
+  await insertRequest(tx, execution, wire, "/close");
+}
+
+/** @internal Inserts the row that starts an execution or, with the suffix, closes it. */
+export async function insertRequest(
+  tx: Transaction,
+  execution: string,
+  request: object,
+  suffix: "" | "/close" = "",
+): Promise<void> {
+  await insertRow(tx, insertRequestRow, [`/start/${execution}${suffix}`, Buffer.from(JSON.stringify(request))]);
+  awaited.executions.add(execution);
+}
+
+/** Runs an insert, unless tx would commit it by itself. */
+async function insertRow(tx: Transaction, text: string, values: unknown[]): Promise<void> {
+  try {
+    await tx.query(requireTransaction, []);
+  } catch (cause) {
+    if ((cause as { code?: unknown } | undefined)?.code !== noActiveTransaction) throw cause;
+    const remedy = "pass the client that has run BEGIN, not the pool";
+    throw invalidArgs(`nothing was inserted, because the connection is in no transaction: ${remedy}`, { cause });
+  }
+  await tx.query(text, values);
 }
 
 function checkJson(payload: Uint8Array): void {

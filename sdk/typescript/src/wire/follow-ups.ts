@@ -16,7 +16,7 @@ const headerOverhead = 16;
 const onceKeyOverhead = 64;
 const maxJoinHeaderBytes = headerOverhead + "Waybill-After".length + 5; // a frame has fewer than 100,000 joins
 
-type Headers = readonly [string, string][];
+export type Headers = readonly [string, string][];
 
 /** Returns the bytes that the follow-ups and the result of one acknowledgment may have together. */
 export function maxAttachedBytes(maxPayload: number): number {
@@ -59,6 +59,19 @@ export interface FollowUp extends Packed {
   block: "running" | "returned" | "failed" | undefined;
 }
 
+/** Returns the headers of the publish that reports a follow-up of the acknowledged delivery with this token. */
+export function lateHeaders({ headers, block, join }: FollowUp, token: string): Headers {
+  const kind = block ? "held" : join ? "member" : "item";
+  const own = headers.filter(([name]) => !name.startsWith("Waybill-Signal"));
+  return [...own, ["Waybill-Late", kind], ["Waybill-Parent", token]];
+}
+
+/** Returns the error for a follow-up of an attempt that has ended without an acknowledgment. */
+export function handlerEnded(name: string): WaybillError {
+  const remedy = "await every promise, timer and thread that emits, before the handler returns";
+  return invalidArgs(`the handler has ended, so the message for ${name} was not emitted: ${remedy}`);
+}
+
 function isDropped(followUp: FollowUp | undefined): boolean {
   return followUp !== undefined && (followUp.block === "failed" || isDropped(followUp.join));
 }
@@ -87,7 +100,7 @@ export class FollowUps {
   #hasEnded = false;
   #runningBlocks = 0;
   #strayRoute: string | undefined; // of a follow-up whose join is unknown
-  #onLateAdd: ((error: unknown) => void) | undefined;
+  #onLateAdd: ((followUp: FollowUp) => void) | undefined;
 
   constructor(
     private readonly execution: string,
@@ -167,13 +180,7 @@ export class FollowUps {
     block?: FollowUp["block"],
     signal?: SignalWait,
   ): FollowUp {
-    if (this.#hasEnded) {
-      const remedy = "await every promise, timer and thread that emits, before the handler returns";
-      const error = invalidArgs(`the handler has ended, so the message for ${name} was not emitted: ${remedy}`);
-      this.#onLateAdd?.(error);
-      this.#onLateAdd = undefined;
-      throw error;
-    }
+    if (this.#hasEnded && !this.#onLateAdd) throw handlerEnded(name);
     checkOptions("emit", options, messageRules);
     const to = queue(this.execution, name);
     const route = to.name.slice(to.name.lastIndexOf("/") + 1);
@@ -194,7 +201,7 @@ export class FollowUps {
     let size = sizeOf(this.execution, route, data, headers);
     if (join) size += maxJoinHeaderBytes;
     if (block) size += maxJoinHeaderBytes;
-    if (this.#size + size > this.#limit) {
+    if (!this.#hasEnded && this.#size + size > this.#limit) {
       throw new WaybillError(
         "PAYLOAD_TOO_LARGE",
         `follow-up ${this.#accepted.length + 1} exceeds the limit of ${this.#limit} bytes for one handler and was not emitted: ` +
@@ -204,16 +211,20 @@ export class FollowUps {
     const followUp = { route, data: Buffer.from(data), blob, options, headers, size, join, block, signal };
     // The other tasks of a failed callback can still be running.
     if (isDropped(join)) return followUp;
+    if (this.#onLateAdd) {
+      this.#onLateAdd(followUp);
+      return followUp;
+    }
     this.#accepted.push(followUp);
     this.#size += size;
     return followUp;
   }
 
   /**
-   * Refuses further follow-ups, and returns the accepted ones. onLateAdd receives the error of the first refusal. It
-   * throws INVALID_ARGS if a join may lack members.
+   * Returns the accepted follow-ups. Further ones go to onLateAdd or, without it, are refused. It throws INVALID_ARGS if
+   * a join may lack members.
    */
-  end(onLateAdd?: (error: unknown) => void): readonly FollowUp[] {
+  end(onLateAdd?: (followUp: FollowUp) => void): readonly FollowUp[] {
     const accepted = this.#accepted;
     this.discard();
     this.#onLateAdd = onLateAdd;
@@ -230,5 +241,6 @@ export class FollowUps {
   discard(): void {
     this.#accepted = [];
     this.#hasEnded = true;
+    this.#onLateAdd = undefined;
   }
 }

@@ -63,6 +63,7 @@ class TaskServer {
       reportProgress: (json) => this.#current === control && send({ waybill: "progress", json }),
       reportStack: (stack) => this.#current === control && send({ waybill: "stack", stack }),
       onLateEmit: (error) => {
+        if (this.#current !== control) return;
         this.#hasUncaughtException = true; // the handler's other tasks may still be running
         void this.#end(control, settlementOf(error, control.abort));
       },
@@ -103,6 +104,7 @@ class TaskServer {
   async #end(control: Control, settlement: Settlement): Promise<void> {
     if (this.#current !== control) return;
     this.#current = undefined;
+    control.hasFailed = settlement.outcome !== "acknowledged";
     this.#count++;
     const durationMs = Math.floor(performance.now() - this.#startedAt);
     const followsExit = settlement.outcome === "failed" && (await this.#exits.hasRecentExit());

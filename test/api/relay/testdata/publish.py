@@ -33,6 +33,8 @@ async def publish_sync(*arguments, **options):
 
 
 async def scenario(transaction, publish):
+    async with transaction(autocommit=True) as outside:
+        await expect("INVALID_ARGS", publish(outside, QUEUE, "outside a transaction"))
     with contextlib.suppress(Rollback):
         async with transaction() as tx:
             await publish(tx, QUEUE, "rolled back")
@@ -48,33 +50,39 @@ async def scenario(transaction, publish):
 
 
 @contextlib.asynccontextmanager
-async def dbapi():
-    with __import__(driver).connect(url) as connection, connection.cursor() as cursor:
+async def dbapi(autocommit=False):
+    connection = __import__(driver).connect(url)
+    connection.autocommit = autocommit
+    with contextlib.closing(connection) if autocommit else connection, connection.cursor() as cursor:
         yield cursor
 
 
 @contextlib.asynccontextmanager
-async def django():
+async def django(autocommit=False):
     from django.db import connection, transaction
 
-    with transaction.atomic(), connection.cursor() as cursor:
+    with contextlib.nullcontext() if autocommit else transaction.atomic(), connection.cursor() as cursor:
         yield cursor
 
 
 @contextlib.asynccontextmanager
-async def psycopg_async():
+async def psycopg_async(autocommit=False):
     import psycopg
 
-    async with await psycopg.AsyncConnection.connect(url) as connection:
+    async with await psycopg.AsyncConnection.connect(url, autocommit=autocommit) as connection:
         yield connection
 
 
 @contextlib.asynccontextmanager
-async def asyncpg():
+async def asyncpg(autocommit=False):
     import asyncpg
 
-    async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as connection, connection.transaction():
-        yield connection
+    async with (
+        asyncpg.create_pool(url, min_size=1, max_size=2) as pool,
+        pool.acquire() as connection,
+        connection.transaction(),
+    ):
+        yield pool if autocommit else connection
 
 
 if driver == "django":

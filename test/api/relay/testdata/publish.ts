@@ -12,6 +12,8 @@ const tx = await pool.connect();
 const mail = job("default", "shop", "mail::send");
 
 await withContext(trace.setSpanContext(ROOT_CONTEXT, { traceId, spanId, traceFlags: 1 }), async () => {
+  for (const outside of [pool, tx]) await assert.rejects(publishTx(outside, mail, "1"), /INVALID_ARGS.*no transaction/);
+
   await tx.query("BEGIN");
   await publishTx(tx, queue("e", "r"), "rolled back");
   await tx.query("ROLLBACK");

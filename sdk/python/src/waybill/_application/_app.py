@@ -271,8 +271,9 @@ class App:
     ) -> Run[R]:
         """Insert a start into the table `waybill_outbox`. `waybill relay` starts the run if the transaction commits.
 
-        It needs no mesh. `cursor` is as in `publish_tx`. The handle raises NOT_FOUND until the relay has started the
-        run, and `deadline` counts from then. The row waits until a worker has declared the queue of the `on_end` job.
+        It needs no mesh. `cursor` is as in `publish_tx`. The handle's `result` and `wait` wait for the relay to start
+        the run. Its other methods raise NOT_FOUND until then, and `deadline` counts from then. The row waits until a
+        worker has declared the queue of the `on_end` job.
         """
         return run_inline(prepare_start(self, inputs, final, options).insert(cursor, BlockingWaiter()))
 
@@ -309,6 +310,28 @@ class App:
     ) -> Run[R]:
         """The awaitable form of `close_execution`."""
         return await close_run(self, Waiter(), id, final, on_end)
+
+    def close_execution_tx[R = Any](
+        self,
+        cursor: Executor,
+        id: str,
+        *,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        on_end: EndHandler | None = None,
+    ) -> Run[R]:
+        """Like `close_execution`, in a database transaction. Use it for input from `publish_tx`; see `close_tx`."""
+        return run_inline(close_run(self, BlockingWaiter(), id, final, on_end, cursor))
+
+    async def close_execution_tx_async[R = Any](
+        self,
+        cursor: Executor,
+        id: str,
+        *,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        on_end: EndHandler | None = None,
+    ) -> Run[R]:
+        """Like `close_execution_tx`, for the cursors of `publish_tx_async`."""
+        return await close_run(self, Waiter(), id, final, on_end, cursor)
 
     def execution(self, id: str) -> Run[Any]:
         """Return the handle of a run, without a request. For a typed result, use `execution` of the final stage."""

@@ -13,10 +13,10 @@ from waybill._application import _background
 from waybill._application._blobs import PREFIX, Blob, BlobInvalid, BlobMissing, Blobs, StoreUnavailable
 from waybill._client import _strays
 from waybill._client._consumer import Unencodable
-from waybill._client._core import Waiter
+from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._follow_ups import handler_ended
 from waybill._client._offload import MAX_INLINE_BYTES, max_inline_after
-from waybill._wire._concurrency import log
+from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Code, Incompatible, Reject, Snooze, WaybillError
 from waybill._wire._message import PublishOptions, Signal
@@ -41,9 +41,6 @@ def emitting() -> Iterator[Scope]:
             raise _strays.report("no handler is running (in a test, use waybill.testing.call)")
         if scope.pid != os.getpid():
             raise _strays.report("the handler runs in another process")
-        if scope.has_ended and scope.has_returned:  # a handler that has raised can leave tasks behind without a loss
-            log.error("a message was not emitted, because its handler had returned: message_id=%s", scope.delivery.id)
-            raise _strays.report("the handler has ended")
         yield scope
     except WaybillError as error:
         _background.REFUSALS.add(error)
@@ -118,14 +115,28 @@ class Scope:
             raise Reject(error.message) from None
 
     def emit(self, route: str, data: bytes, options: PublishOptions, signal: Signal | None = None) -> None:
-        """Emit a payload from `offload`, unless `finish` has already selected the blobs to upload."""
+        """Emit a payload from `offload`."""
         with self._lock:
-            if self.has_ended:
-                raise handler_ended()
-            if signal:
-                with self.delivery._join(route, data, options, signal):
-                    return
-            self.delivery.emit(route, data, **options)
+            if not self.has_ended:
+                self._emit(route, data, options, signal)
+                return
+        self._upload_late(data)
+        self._emit(route, data, options, signal)
+
+    def _emit(self, route: str, data: bytes, options: PublishOptions, signal: Signal | None) -> None:
+        if signal:
+            with self.delivery._join(route, data, options, signal):
+                return
+        self.delivery.emit(route, data, **options)
+
+    def _upload_late(self, data: bytes) -> None:
+        """Store the blob of a payload, if it has one, after `finish` has selected those that it uploads."""
+        if not self.has_returned:
+            raise handler_ended()
+        with self._lock:
+            found = [(store, pending[data]) for store, pending in self._uploads.items() if data in pending]
+        for store, blob in found:
+            run_inline(store.write([blob], BlockingWaiter(), self._store_timeout()))
 
     def offload(self, data: bytes, blobs: Blobs, queue_options: Mapping[str, Any]) -> bytes:
         """Return the payload for a follow-up, whose application has these `blobs`. `finish` uploads its blob."""
@@ -140,15 +151,13 @@ class Scope:
         blob = Blob.of(data)
         reference = blob.reference(queue_options)
         with self._lock:
-            if self.has_ended:
-                raise handler_ended()
             self._uploads.setdefault(blobs, {})[reference] = blob
         return reference
 
     def require(
-        self, stage: str, block: contextlib.AbstractContextManager[None]
+        self, stage: str, data: bytes, block: contextlib.AbstractContextManager[None]
     ) -> contextlib.AbstractContextManager[None]:
-        """Wrap the block of a join, so that the run fails unless the block has been entered and left."""
+        """Wrap the block of a join with this payload, so that the run fails unless it has been entered and left."""
 
         @contextlib.contextmanager
         def track() -> Iterator[None]:
@@ -159,10 +168,11 @@ class Scope:
                 self._open_blocks.remove(stage)
 
         with self._lock:
-            if self.has_ended:
-                raise handler_ended()
-            self._open_blocks.append(stage)
-        return track()
+            if not self.has_ended:
+                self._open_blocks.append(stage)
+                return track()
+        self._upload_late(data)
+        return block
 
     async def finish(self, result: bytes | Unencodable, waiter: Waiter) -> bytes | Unencodable:
         """Upload the blobs of a handler that has returned, and return the result for its acknowledgment."""
@@ -203,7 +213,9 @@ class Scope:
         """Store the blobs of the result and of the follow-ups that were neither refused nor dropped."""
         buffer = self.delivery._follow_ups
         emitted = buffer.payloads() if buffer else set()
-        for store, pending in self._uploads.items():
+        with self._lock:  # a late follow-up can add a blob
+            uploads = [(store, pending.copy()) for store, pending in self._uploads.items()]
+        for store, pending in uploads:
             blobs = [blob for reference, blob in pending.items() if reference in emitted or reference == result]
             for start in range(0, len(blobs), _PARALLEL_UPLOADS):
                 await self._write(store, blobs[start : start + _PARALLEL_UPLOADS], waiter)

@@ -14,7 +14,7 @@ from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._handle import Handle
 from waybill._client._run import Run, RunOptions, Start, new_id
-from waybill._client._transaction import Executor
+from waybill._client._transaction import Executor, insert_close
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Duration, invalid
@@ -85,6 +85,9 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
 
         The running stage's threads and tasks can call it too, and the stage ends only when they have. A call from
         another process, or from a thread that no running stage has started, raises UNSUPPORTED and fails the stage.
+
+        The stage waits only a second for a daemon thread. A call after the stage has succeeded blocks until the mesh
+        has stored the message as a dead letter.
         """
         with emitting() as scope:
             self._bind_unheld(args, kwargs)._emit(scope)
@@ -176,7 +179,7 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
             bound = self._bind_message(args, kwargs)
             bound._check_held()
             data = scope.offload(bound._data, self._app._blobs, self._queue_options)
-            return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
+            return scope.require(self.name, data, scope.delivery._join(self._full_name, data, bound._options))
 
     @overload
     def bind[A, **Q](
@@ -371,11 +374,16 @@ def prepare_start(app: Owner, inputs: Iterable[BoundStage[object]], final: objec
     return Start(run, messages, last._message(run.id) if last else None, _end_message(options.get("on_end")), options)
 
 
-async def close_run(app: Owner, waiter: Waiter, execution: str, final: object, on_end: object) -> Run[Any]:
-    """Close an open execution, and return its handle."""
+async def close_run(
+    app: Owner, waiter: Waiter, execution: str, final: object, on_end: object, cursor: Executor | None = None
+) -> Run[Any]:
+    """Close an open execution, in the transaction of `cursor` if there is one, and return its handle."""
     last = _final_stage(final)
     message = last._message(execution) if last else None
-    await Client(app._connector, waiter).close_execution(execution, final=message, on_end=_end_message(on_end))
+    if cursor is None:
+        await Client(app._connector, waiter).close_execution(execution, final=message, on_end=_end_message(on_end))
+    else:
+        await insert_close(cursor, execution, message, _end_message(on_end), waiter)
     run = untyped_run(app, execution)
     if last:
         run._read = last._stage._read_result

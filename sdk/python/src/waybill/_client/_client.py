@@ -5,7 +5,7 @@ import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Concatenate, Self, Unpack
 
-from waybill._client import _execution, _follow_ups, _function, _tracing
+from waybill._client import _execution, _follow_ups, _function, _inserted, _tracing
 from waybill._client._consumer import Consumer
 from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._execution import ExecutionStatus
@@ -303,6 +303,7 @@ class Client:
         """
         job = Message(on_end, b"") if isinstance(on_end, Job) else on_end
         _execution.check_ending(_names.EXECUTION.check(execution), final, job)
+        _inserted.check_close(execution)
         if final:
             final = await offload(final, self._waiter, MAX_INLINE_FINAL_BYTES)
         body = _execution.encode_ending(final, job, _tracing.propagate({}))

@@ -12,7 +12,7 @@ from opentelemetry.trace import INVALID_SPAN, Span
 
 from waybill._client import _stacks, _tracing
 from waybill._client._executor import BoundHandler, Executor, Run
-from waybill._client._follow_ups import FollowUps, acknowledgment_limit
+from waybill._client._follow_ups import FollowUps, Publish, acknowledgment_limit
 from waybill._client._interruption import Detector
 from waybill._client._limiter import Limiter
 from waybill._client._line import Lane, Line
@@ -63,6 +63,7 @@ class Runtime:
     tracker: Tracker[Attempt]
     tracing: _tracing.Tracing
     drain_timeout: float
+    publish_late: Publish | None = None
     creates_spans: bool = False
     """Updated once per frame, because the check is too slow for every delivery."""
     needs_revalidation: Flag = field(default_factory=Flag)
@@ -223,7 +224,10 @@ class Attempt(DeliveryRun):
         self.ended_at = now = monotonic()
         self.adjust_deadline(now)
         self.delivery._on_progress = None
-        acknowledgment = self._follow_ups.end() if self._follow_ups else ACKNOWLEDGED
+        acknowledgment = ACKNOWLEDGED
+        if self._follow_ups:
+            succeeds = error is None and now < self.deadline and self.argument._reason in (None, "shutdown")
+            acknowledgment = self._follow_ups.end(self.consumer.runtime.publish_late if succeeds else None)
         if error is not None:
             self._outcome = self._outcome_of(error)
         else:

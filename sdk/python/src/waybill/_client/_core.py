@@ -18,14 +18,14 @@ from waybill._client._consumer import Runtime
 from waybill._client._declarer import Declarer
 from waybill._client._executor import Executor
 from waybill._client._interruption import Detector
-from waybill._client._publisher import Batch, Publisher
+from waybill._client._publisher import Batch, Outgoing, Publisher
 from waybill._client._recording import RECORDER
 from waybill._client._session import Session
 from waybill._client._tracing import Tracing
 from waybill._client._tracker import Tracker
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth, Login
-from waybill._wire._concurrency import Flag, LoopThread, Mailbox, cancel, log, wake
+from waybill._wire._concurrency import Flag, LoopThread, Mailbox, cancel, log, run_inline, wake
 from waybill._wire._connection import Connection
 from waybill._wire._dialer import Dialer
 from waybill._wire._errors import Code, WaybillError, closed, invalid, milliseconds
@@ -69,6 +69,7 @@ class Core:
         self._io = LoopThread("waybill-io", is_internal=True)
         executor = Executor(self._io.mailbox)
         self.runtime = Runtime(self.connection, executor, Tracker(self.connection), self.tracing, drain_timeout)
+        self.runtime.publish_late = self.publish_blocking
         self.session = Session(self.runtime, name, self.namespace, liveness_ms)
         asyncio.run_coroutine_threadsafe(self._main(), self._io.loop)
 
@@ -127,6 +128,12 @@ class Core:
             if self._is_stopped:
                 raise WaybillError(self.failure.code, self.failure.message) if self.failure else closed()
             self._io.mailbox.post(callback, argument)
+
+    def publish_blocking(self, item: Outgoing) -> None:
+        """Block until a message is stored, or raise the reason why it is not."""
+        run_inline(BlockingWaiter().publish(self, Batch([item], None)))
+        if isinstance(item.result, WaybillError):
+            raise item.result
 
     def submit[T](self, start: Callable[[], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
         """Run a coroutine on the I/O thread. Cancelling the future cancels the coroutine."""

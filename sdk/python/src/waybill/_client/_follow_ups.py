@@ -5,10 +5,11 @@ import contextvars
 import dataclasses
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from waybill._client import _strays, _tracing
 from waybill._client._publisher import Outgoing
+from waybill._wire._concurrency import log
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_up
 from waybill._wire._message import Message, PublishOptions, Queue, Signal
@@ -16,6 +17,9 @@ from waybill._wire._message import Message, PublishOptions, Queue, Signal
 _MAX_COMMIT_BYTES = 4 << 20
 _MESSAGE_OVERHEAD, _HEADER_OVERHEAD, _ONCE_KEY_OVERHEAD = 128, 16, 64
 _JOIN_HEADER_BYTES = _HEADER_OVERHEAD + len("Waybill-After") + 5  # a frame has fewer than 100,000 joins
+
+type Publish = Callable[[Outgoing], None]
+"""Blocks until a message is stored, or raises the reason why it is not."""
 
 _CURRENT: contextvars.ContextVar[FollowUps] = contextvars.ContextVar("waybill.follow_ups")
 _JOIN: contextvars.ContextVar[tuple[FollowUps, _FollowUp]] = contextvars.ContextVar("waybill.join")
@@ -69,7 +73,7 @@ def _encode(items: list[_FollowUp]) -> bytes:
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_pid", "_size", "_token")
+    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_pid", "_publish", "_size", "_token")
 
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution
@@ -79,6 +83,7 @@ class FollowUps:
         self._size = 0
         self._adopted = b""
         self._items: list[_FollowUp] | None = []  # None once the handler has ended
+        self._publish: Publish | None = None  # set once the attempt is acknowledged
         self._entered = _CURRENT.set(self)
 
     def arguments(self) -> tuple[str, bytes, int]:
@@ -94,10 +99,13 @@ class FollowUps:
         with _LOCK:
             return {item.data for item in self._items or ()}
 
-    def take(self) -> bytes:
-        """Refuse further follow-ups, and return the frame of the accepted ones, which is empty if there are none."""
+    def take(self, publish: Publish | None = None) -> bytes:
+        """Return the frame of the accepted follow-ups, which is empty if there are none.
+
+        `publish` sends any further ones to the mesh. Omit it unless the attempt is acknowledged, to refuse them.
+        """
         with _LOCK:
-            items, self._items = self._items, None
+            items, self._items, self._publish = self._items, None, publish
         return _encode(items) if items else self._adopted
 
     def adopt(self, frame: bytes) -> None:
@@ -155,24 +163,42 @@ class FollowUps:
         size += _JOIN_HEADER_BYTES * (is_held + bool(join))
         item = _FollowUp(route, headers, message.data, size, join, is_held)
         with _LOCK:
-            if self._items is None:
-                raise handler_ended()
             if join and join.is_dropped:
                 raise invalid("an exception has dropped the enclosing join, so the message was not emitted")
-            if self._size + size > (limit := acknowledgment_limit(self._max_payload)):
-                raise WaybillError(
-                    Code.PAYLOAD_TOO_LARGE,
-                    f"follow-up {len(self._items) + 1} exceeds the limit of {limit} bytes for one handler and "
-                    "was not emitted: emit a part and a continuation message for the rest, or configure a blob store "
-                    "for payloads over 2 KiB",
-                )
-            self._size += size
-            self._items.append(item)
+            if self._items is not None:
+                if self._size + size > (limit := acknowledgment_limit(self._max_payload)):
+                    raise WaybillError(
+                        Code.PAYLOAD_TOO_LARGE,
+                        f"follow-up {len(self._items) + 1} exceeds the limit of {limit} bytes for one handler and "
+                        "was not emitted: emit a part and a continuation message for the rest, or configure a blob "
+                        "store for payloads over 2 KiB",
+                    )
+                self._size += size
+                self._items.append(item)
+                return item
+        self._send_late(message, item)
         return item
 
-    def end(self) -> Outcome:
-        """Refuse further follow-ups, and return the acknowledgment that carries the accepted ones."""
-        frame = self.take()
+    def _send_late(self, message: Message, item: _FollowUp) -> None:
+        """Send a follow-up of an acknowledged attempt, which the mesh stores as a dead letter."""
+        if not self._publish:
+            raise handler_ended()
+        late = Outgoing(message)
+        late.headers = {name: value for name, value in item.headers.items() if not name.startswith("Waybill-Signal")}
+        late.headers["Waybill-Late"] = "held" if item.is_held else "member" if item.join else "item"
+        late.headers["Waybill-Parent"] = self._token.decode()
+        try:
+            self._publish(late)
+        except WaybillError as error:
+            text = "failed to store a message that was emitted after its handler had returned: to=%s error=%s"
+            log.error(text, message.to.name, error)
+            raise
+        text = "a message was emitted after its handler had returned, and is a dead letter; wait for the thread or task"
+        log.error("%s: to=%s", text, message.to.name)
+
+    def end(self, publish: Publish | None = None) -> Outcome:
+        """Like `take`, but return the acknowledgment that carries the frame."""
+        frame = self.take(publish)
         if _CURRENT.get(None) is self:  # the garbage collector ends an abandoned coroutine in another context
             _CURRENT.reset(self._entered)
         return Outcome(ACKNOWLEDGED.name, follow_ups=frame) if frame else ACKNOWLEDGED

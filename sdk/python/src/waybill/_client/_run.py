@@ -11,7 +11,7 @@ from waybill._client._execution import ExecutionStatus, RunEnd
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
 from waybill._client._recording import RECORDER
-from waybill._client._transaction import Executor, insert_start, new_message_id
+from waybill._client._transaction import Executor, insert_request, new_message_id
 from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import run_inline
@@ -248,7 +248,7 @@ class Start[T]:
         # The mesh would refuse these only after the transaction has committed.
         _check_size("input", sum(len(message.data) for message in self.inputs), MAX_INPUT_BYTES)
         _check_size("final stage", len(self.final.data) if self.final else 0, _MAX_FINAL_BYTES)
-        await insert_start(cursor, self.run.id, body | self._encode(_tracing.propagate({})), waiter)
+        await insert_request(cursor, self.run.id, body | self._encode(_tracing.propagate({})), waiter)
         return self.run
 
     async def _offload(self, waiter: Waiter) -> None:

@@ -6,19 +6,23 @@ import time
 import uuid
 from typing import Any, Protocol, Unpack
 
-from waybill._client import _tracing
+from waybill._client import _execution, _inserted, _tracing
 from waybill._client._core import BlockingWaiter, Waiter
-from waybill._client._offload import offload
+from waybill._client._offload import MAX_INLINE_FINAL_BYTES, offload
+from waybill._wire import _names
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
-from waybill._wire._message import Destination, Message, PublishOptions, handle_of
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, handle_of
 
 # The headers are passed as text, which drivers do not encode as JSON a second time.
 _INSERT = (
     "INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers) "
     "VALUES (%s, %s, %s, %s, %s, %s, %s::text::jsonb)"
 )
-_INSERT_START = "INSERT INTO waybill_outbox (destination, payload) VALUES (%s, %s)"
+_INSERT_REQUEST = "INSERT INTO waybill_outbox (destination, payload) VALUES (%s, %s)"
+# An insert takes this lock anyway. Outside a transaction, PostgreSQL refuses it with the SQLSTATE below.
+_REQUIRE_TRANSACTION = "LOCK TABLE waybill_outbox IN ROW EXCLUSIVE MODE"
+_NO_ACTIVE_TRANSACTION = "25P01"
 
 
 class Executor(Protocol):
@@ -36,28 +40,78 @@ def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: 
     replaces.
 
     An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
-    unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
+    unchanged. A pool, or a connection that autocommits, raises INVALID_ARGS. The driver's other exceptions pass
+    through. Errors that only the mesh can detect are later stored in the row.
     """
-    handle, values = _row(run_inline(offload(Message(to, data, **options), BlockingWaiter())))
-    run_inline(_insert(cursor, _INSERT, values, BlockingWaiter()))
-    return handle
+    return run_inline(_insert_message(cursor, Message(to, data, **options), BlockingWaiter()))
 
 
 async def publish_tx_async(
     cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]
 ) -> str:
     """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
-    handle, values = _row(await offload(Message(to, data, **options), Waiter()))
-    await _insert(cursor, _INSERT, values, Waiter())
+    return await _insert_message(cursor, Message(to, data, **options), Waiter())
+
+
+def close_tx(
+    cursor: Executor, execution: str, *, final: Message | None = None, on_end: Job | Message | None = None
+) -> None:
+    """Like `publish_tx`, for `Client.close_execution`.
+
+    The relay sends the close once no row with input for the execution is left, so it follows every `publish_tx` of this
+    transaction and of those that have committed earlier.
+    """
+    run_inline(insert_close(cursor, execution, final, on_end, BlockingWaiter()))
+
+
+async def close_tx_async(
+    cursor: Executor, execution: str, *, final: Message | None = None, on_end: Job | Message | None = None
+) -> None:
+    """Like `close_tx`, for the cursors of `publish_tx_async`."""
+    await insert_close(cursor, execution, final, on_end, Waiter())
+
+
+async def insert_close(
+    cursor: Executor, execution: str, final: Message | None, on_end: Job | Message | None, waiter: Waiter
+) -> None:
+    """Insert a row that closes a run."""
+    job = Message(on_end, b"") if isinstance(on_end, Job) else on_end
+    _execution.check_ending(_names.EXECUTION.check(execution), final, job)
+    final = final and await offload(final, waiter, MAX_INLINE_FINAL_BYTES)
+    request = _execution.encode_ending(final, job, _tracing.propagate({}))
+    await insert_request(cursor, execution, request, waiter, "/close")
+
+
+async def insert_request(cursor: Executor, execution: str, request: object, waiter: Waiter, suffix: str = "") -> None:
+    """Insert a row that starts a run or, with the suffix `/close`, closes it."""
+    await _insert(cursor, _INSERT_REQUEST, (f"/start/{execution}{suffix}", json.dumps(request).encode()), waiter)
+    _inserted.AWAITED["execution"].add(execution)
+
+
+async def _insert_message(cursor: Executor, message: Message, waiter: Waiter) -> str:
+    handle, values = _row(await offload(message, waiter))
+    await _insert(cursor, _INSERT, values, waiter)
+    if isinstance(message.to, Queue):
+        _inserted.INPUTS.add(message.to._shard_key)
+    if handle:
+        _inserted.AWAITED["message"].add(handle)
     return handle
 
 
-async def insert_start(cursor: Executor, execution: str, request: object, waiter: Waiter) -> None:
-    """Insert a row that starts a run."""
-    await _insert(cursor, _INSERT_START, (f"/start/{execution}", json.dumps(request).encode()), waiter)
-
-
 async def _insert(cursor: Executor, statement: str, values: tuple[Any, ...], waiter: Waiter) -> None:
+    """Execute an insert, unless the cursor would commit it by itself."""
+    try:
+        await _execute(cursor, _REQUIRE_TRANSACTION, (), waiter)
+    except Exception as error:
+        driver_error = error.__cause__ or error  # Django wraps it
+        if _NO_ACTIVE_TRANSACTION not in (getattr(driver_error, name, None) for name in ("sqlstate", "pgcode")):
+            raise
+        remedy = "begin one, for example with transaction.atomic() or connection.transaction(), and pass no pool"
+        raise invalid(f"nothing was inserted, because the connection is in no transaction: {remedy}") from error
+    await _execute(cursor, statement, values, waiter)
+
+
+async def _execute(cursor: Executor, statement: str, values: tuple[Any, ...], waiter: Waiter) -> None:
     """Execute a statement. With a `BlockingWaiter`, it refuses an asynchronous cursor."""
     if hasattr(cursor, "fetchval") and not isinstance(waiter, BlockingWaiter):  # asyncpg numbers its placeholders
         result = cursor.execute(statement % tuple(f"${n + 1}" for n in range(len(values))), *values)
@@ -68,7 +122,7 @@ async def _insert(cursor: Executor, statement: str, values: tuple[Any, ...], wai
     if isinstance(waiter, BlockingWaiter):
         if inspect.iscoroutine(result):
             result.close()
-        remedy = "await publish_tx_async, enqueue_tx_async or start_tx_async instead"
+        remedy = "await the form of this call that ends in _async"
         raise invalid(f"the cursor is asynchronous, so nothing was inserted: {remedy}")
     await result
 

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
 from typing import Protocol
 
+from waybill._client._inserted import outlast_relay
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Duration, WaybillError, check_seconds, is_transient
@@ -47,10 +48,14 @@ class Wait:
         `request` receives the `wait_ms`, the timeout and the hold of each request.
         """
         deadline, remaining, status = monotonic() + self._timeout, self._timeout, None
+
+        def send(hold: float) -> Awaitable[S]:
+            return request(math.ceil(hold * 1000), min(request_timeout, remaining + _REPLY_MARGIN), hold)
+
         while True:
             hold, reported = max(0.001, min(_HOLD, remaining)), self.warnings
             try:
-                status = await request(math.ceil(hold * 1000), min(request_timeout, remaining + _REPLY_MARGIN), hold)
+                status = await outlast_relay(self._kind, self.id, hold, send)
                 if status.finished:
                     return status
                 self.warnings = [*status.warnings, *self._own_warnings]

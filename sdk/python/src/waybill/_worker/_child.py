@@ -21,9 +21,11 @@ from waybill._application._app import App
 from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
+from waybill._client._core import BlockingWaiter
 from waybill._client._interruption import Detector
+from waybill._client._publisher import Outgoing
 from waybill._client._wait import IS_IN_HANDLER
-from waybill._wire._concurrency import log
+from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import CancelReason, Delivery
 from waybill._wire._errors import Code, WaybillError, error_text, invalid
 from waybill._wire._failure import Failure
@@ -170,7 +172,13 @@ class _Child:
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()  # the process may be killed later
         latest[ENDED_AT] = monotonic()
-        return result, follow_ups.take() if follow_ups else b"", _peak_bytes() if self._reports_memory else 0
+
+        def publish_late(item: Outgoing) -> None:
+            run_inline(handler._app._connector.open(BlockingWaiter())).publish_blocking(item)
+
+        succeeds = not isinstance(result, Failure) and delivery.cancel_reason in (None, "shutdown")
+        frame = follow_ups.take(publish_late if succeeds else None) if follow_ups else b""
+        return result, frame, _peak_bytes() if self._reports_memory else 0
 
     def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         # One loop serves the hook and all runs, because the application's connection pools belong to a loop.

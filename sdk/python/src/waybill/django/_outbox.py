@@ -4,6 +4,7 @@ import dataclasses
 from datetime import UTC, datetime
 
 from django import db
+from django.db import transaction
 
 from waybill._application._app import App
 from waybill._client._handle import MessageState, MessageStatus
@@ -25,7 +26,8 @@ class Outbox:
 
     def insert(self, to: Job, data: bytes, options: PublishOptions) -> str:
         """Add a job, and return its handle."""
-        with self._connection.cursor() as cursor:
+        # In autocommit mode, the insert forms its own transaction.
+        with transaction.atomic(self._connection.alias, savepoint=False), self._connection.cursor() as cursor:
             return publish_tx(cursor, to, data, **options)
 
     def status(self, handle: str) -> MessageStatus | None:
