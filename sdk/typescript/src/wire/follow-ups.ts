@@ -62,7 +62,7 @@ export interface FollowUp extends Packed {
 /** Returns the headers of the publish that reports a follow-up of the acknowledged delivery with this token. */
 export function lateHeaders({ headers, block, join }: FollowUp, token: string): Headers {
   const kind = block ? "held" : join ? "member" : "item";
-  const own = headers.filter(([name]) => !name.startsWith("Waybill-Signal"));
+  const own = headers.filter(([name]) => !/^(X-)?Waybill-Signal/.test(name));
   return [...own, ["Waybill-Late", kind], ["Waybill-Parent", token]];
 }
 

@@ -17,6 +17,7 @@ from waybill._wire._message import Message, PublishOptions, Queue, Signal
 _MAX_COMMIT_BYTES = 4 << 20
 _MESSAGE_OVERHEAD, _HEADER_OVERHEAD, _ONCE_KEY_OVERHEAD = 128, 16, 64
 _JOIN_HEADER_BYTES = _HEADER_OVERHEAD + len("Waybill-After") + 5  # a frame has fewer than 100,000 joins
+_WAIT_HEADERS = "Waybill-Signal", "X-Waybill-Signal-Mode"  # prefixes
 
 type Publish = Callable[[Outgoing], None]
 """Blocks until a message is stored, or raises the reason why it is not."""
@@ -184,7 +185,7 @@ class FollowUps:
         if not self._publish:
             raise handler_ended()
         late = Outgoing(message)
-        late.headers = {name: value for name, value in item.headers.items() if not name.startswith("Waybill-Signal")}
+        late.headers = {name: value for name, value in item.headers.items() if not name.startswith(_WAIT_HEADERS)}
         late.headers["Waybill-Late"] = "held" if item.is_held else "member" if item.join else "item"
         late.headers["Waybill-Parent"] = self._token.decode()
         try:
