@@ -265,6 +265,27 @@ tests:
       - eval_time: 20m
         alertname: WaybillNoConsumers
         exp_alerts: []
+  - name: WaybillObserverOffline fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_observer_offline_seconds{service="router"}', values: '0+60x70'}
+    alert_rule_test:
+      - eval_time: 61m
+        alertname: WaybillObserverOffline
+        exp_alerts:
+          - exp_labels: {severity: warning, service: router}
+            exp_annotations:
+              summary: 'An observer has been offline for over an hour, and its queue still receives the topic.'
+              description: 'Find it with `waybill observer ls`. Start it, or run `waybill observer expire` or `waybill observer rm` before its backlog makes publishes fail.'
+              runbook: docs/how-to/runbooks.md#waybillobserveroffline
+  - name: WaybillObserverOffline does not fire
+    interval: 1m
+    input_series:
+      - {series: 'waybill_observer_offline_seconds{service="router"}', values: '0+60x70'}
+    alert_rule_test:
+      - eval_time: 59m
+        alertname: WaybillObserverOffline
+        exp_alerts: []
   - name: WaybillObserverMissingMessages fires
     interval: 1m
     input_series:

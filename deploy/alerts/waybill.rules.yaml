@@ -138,6 +138,13 @@ groups:
           summary: '{{ $value }} queues have messages but no consumers.'
           description: 'Find them with `waybill queue ls`. Start their workers, or close finished executions with `waybill execution close`.'
           runbook: docs/how-to/runbooks.md#waybillnoconsumers
+      - alert: WaybillObserverOffline
+        expr: 'waybill_observer_offline_seconds{service="router"} > 3600'
+        labels: {severity: warning}
+        annotations:
+          summary: 'An observer has been offline for over an hour, and its queue still receives the topic.'
+          description: 'Find it with `waybill observer ls`. Start it, or run `waybill observer expire` or `waybill observer rm` before its backlog makes publishes fail.'
+          runbook: docs/how-to/runbooks.md#waybillobserveroffline
       - alert: WaybillObserverMissingMessages
         expr: 'increase(waybill_missed_total{service="router"}[15m]) > 0'
         labels: {severity: warning}

@@ -47,7 +47,7 @@ func Keys() []Key {
 		*adapterKey(),
 		{
 			Name: "subscriber_retention_ms", Kind: Number, Default: int64(wire.DefaultSubscriberRetentionMs), Max: maxMillis,
-			Doc: "How long the queue of an observer (durable topic subscriber) or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
+			Doc: "How long the queue of an observer (durable topic subscriber) or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately. With the default value, groups and observers with a chosen id keep receiving until they are removed.",
 		},
 		{
 			Name: "max_liveness_timeout_ms", Kind: Number, Default: int64(defaultMaxLivenessMs), Min: clientwire.KeepaliveTimeout.Milliseconds(), Max: maxMillis,

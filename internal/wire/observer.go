@@ -1,6 +1,48 @@
 package wire
 
-import "time"
+import (
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Naming is the origin of a durable subscriber's name. It selects the default retention.
+type Naming string
+
+// Origins of a subscriber's name.
+const (
+	// NamingStable is a consumer group, or an observer whose id a user has chosen. It keeps receiving while it is offline.
+	NamingStable Naming = "stable"
+	// NamingGenerated is an observer whose id an SDK or the registry has generated. It expires, except on RabbitMQ.
+	NamingGenerated Naming = "generated"
+	// NamingFunction is a subscription through a function_id, such as queue::on-message. It expires on the builtin broker.
+	NamingFunction Naming = "function"
+)
+
+// NamingOf returns the Naming of a subscriber's queue whose Subscription has none. The SDKs generate random UUIDs, which
+// can follow the prefix of a user.
+func NamingOf(queue string) Naming {
+	const uuidLength = 36
+	n, _ := scope.ParseSubscriber(queue)
+	start := len(n.Member) - uuidLength
+	if n.Kind != scope.KindObserver || start < 0 || start > 0 && n.Member[start-1] != ':' {
+		return NamingStable
+	}
+	if id, err := uuid.Parse(n.Member[start:]); err != nil || id.Version() != 4 {
+		return NamingStable
+	}
+	return NamingGenerated
+}
+
+// MemberFilter is a filter that the members of a consumer group use, or that an offline member has used.
+type MemberFilter struct {
+	Filter string `json:"filter,omitempty"` // JSON; empty if the member receives all messages
+	Member string `json:"member,omitempty"` // the member's observer id, if it has one
+	// OfflineSince is zero while a member with the filter is connected.
+	OfflineSince time.Time `json:"offline_since,omitzero"`
+}
 
 // ObserversRequest lists up to Limit observers and consumer groups (default 1,000) in queue name
 // order, starting after After. Topic or Queue narrows the list. Orphans selects only those without
@@ -65,6 +107,21 @@ type ObserverRemoveReply struct {
 	Queue       string `json:"queue"`
 	Discarded   int64  `json:"discarded" audit:"discarded"`       // ready and delayed messages
 	DeadLetters int64  `json:"dead_letters" audit:"dead_letters"` // not included in Discarded
+}
+
+// ObserverExpireRequest ends a retention immediately. An observer or consumer group without workers stops receiving its
+// topic and keeps its messages. A group with workers forgets the filters of its offline members. The request fails with
+// NOT_FOUND if the subscriber does not exist. A router shard receives it with VerbExpire.
+type ObserverExpireRequest struct {
+	Queue string `json:"queue" audit:"queue"` // full name: <topic>::observer:<id> or <topic>::@<group>
+	Actor string `json:"actor,omitempty"`
+}
+
+// ObserverExpireReply describes a subscriber after an ObserverExpireRequest.
+type ObserverExpireReply struct {
+	Queue     string `json:"queue"`
+	Receiving bool   `json:"receiving"`               // the queue has workers, so it still receives its topic
+	Filters   int    `json:"filters" audit:"filters"` // the number of forgotten filters
 }
 
 // DeleteQueueRequest deletes an observer's queue that has no consumers and discards its messages.

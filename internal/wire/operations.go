@@ -91,6 +91,7 @@ var (
 	OpDeregister      = command[clientwire.DeregisterRequest, protocol.Empty](clientwire.SubjectDeregister, RoleWorker)
 	OpForgetOptions   = command[ForgetOptionsRequest, protocol.Empty](clientwire.Prefix+"registry.options.forget", RoleService)
 	OpFunctions       = query[FunctionsRequest, FunctionsPage](clientwire.Prefix+"registry.functions", RoleViewer)
+	OpObserverExpire  = change[ObserverExpireRequest, ObserverExpireReply](clientwire.Prefix+"registry.observer.expire", RoleOperator, "observer.expire")
 	OpObserverRemove  = change[ObserverRemoveRequest, ObserverRemoveReply](clientwire.Prefix+"registry.observer.remove", RoleOperator, "observer.remove")
 	OpObservers       = query[ObserversRequest, ObserversPage](clientwire.Prefix+"registry.observers", RoleViewer)
 	OpPolicy          = perApplication(query[PolicyRequest, protocol.QueueOptions](clientwire.Prefix+"registry.policy", RoleViewer))

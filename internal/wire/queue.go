@@ -77,9 +77,11 @@ type QueueInfo struct {
 	// Incompatible is set while messages wait for a worker that can decode them.
 	Incompatible *IncompatibleMessages `json:"incompatible,omitempty"`
 	// Retention is how long an observer's or group's queue keeps receiving its topic without a
-	// consumer. RetentionDefault reports that no subscriber has set it.
+	// consumer. RetentionDefault reports that it follows neither from an option nor from a stable name.
 	Retention        protocol.Retention `json:"retention,omitempty"`
 	RetentionDefault bool               `json:"retention_default,omitempty"`
+	// OfflineFilters lists the filters of a group's offline members. Messages that match only those wait in the queue.
+	OfflineFilters []MemberFilter `json:"offline_filters,omitempty"`
 	// Type is the queue's effective type; empty for TypeConcurrent.
 	Type protocol.QueueType `json:"type,omitempty"`
 	// Groups is the number of non-empty groups in a FIFO queue. HeldGroups counts those whose first
@@ -327,6 +329,7 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 		sum.DetachedAt = q.DetachedAt
 	}
 	sum.Receiving = sum.Receiving || q.Receiving
+	sum.OfflineFilters = append(sum.OfflineFilters, q.OfflineFilters...)
 	if q.Retention != "" {
 		sum.Retention, sum.RetentionDefault = q.Retention, q.RetentionDefault
 	}

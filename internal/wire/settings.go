@@ -11,7 +11,8 @@ type Settings struct {
 	Observers ObserverSettings `json:"observers"`
 	// SubscriberRetentionMs is how long the queue of an observer (durable topic subscriber) or
 	// consumer group keeps receiving its topic after its last consumer leaves. With 0 it stops
-	// immediately. A change affects only consumers that leave afterwards.
+	// immediately. A change affects only consumers that leave afterwards. The default value does not
+	// apply to NamingStable.
 	SubscriberRetentionMs int64 `json:"subscriber_retention_ms"`
 	// Revision orders changes. It is 0 if the mesh has never been configured.
 	Revision uint64 `json:"revision,omitempty"`

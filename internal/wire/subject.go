@@ -33,6 +33,9 @@ const (
 	// VerbDeleteQueue deletes a durable topic subscriber's queue in a router shard:
 	// DeleteQueueRequest → DeleteQueueReply.
 	VerbDeleteQueue = "delete-queue"
+	// VerbExpire ends the retention of a durable topic subscriber in a router shard: ObserverExpireRequest →
+	// ObserverExpireReply.
+	VerbExpire = "expire-subscriber"
 	// SubjectHandover is followed by <ledger>, the name of a shard's log. It carries a
 	// binary-encoded batch of messages that another service is transferring to that shard's owner.
 	SubjectHandover = clientwire.Prefix + "handover."

@@ -120,13 +120,16 @@ type UserList struct {
 	Users []User `json:"users"`
 }
 
-// UserAddRequest creates a user. It fails with CONFLICT if the name is in use.
+// UserAddRequest creates a user. It fails with CONFLICT if the name is in use, or if a removed user of that name has left
+// observer queues and KeepObservers is not set.
 type UserAddRequest struct {
 	Name         string       `json:"name"`
 	Role         Role         `json:"role"`
 	Restrictions Restrictions `json:"restrictions,omitzero"`
 	Limits       Limits       `json:"limits,omitempty"`
 	Credential   Credential   `json:"credential"`
+	// KeepObservers gives the user the observer queues of a removed user of the same name, with their messages.
+	KeepObservers bool `json:"keep_observers,omitempty"`
 }
 
 // UserLimitsRequest changes the listed limits of a user and keeps the others. The value 0 restores a

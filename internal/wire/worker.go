@@ -63,6 +63,8 @@ type Subscription struct {
 	Topic      string        `json:"topic,omitempty"`
 	ObserverID string        `json:"observer_id,omitempty"`
 	Group      string        `json:"group,omitempty"`
+	// Naming is set for an observer whose queue name alone would give the wrong result; see NamingOf.
+	Naming Naming `json:"naming,omitempty"`
 	// Target is the function that handles an observer's messages. Inactive reports that the worker
 	// does not currently serve it, in which case Draining is also set.
 	Target      *clientwire.FunctionSpec `json:"target,omitempty"`

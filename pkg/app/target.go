@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
 )
 
@@ -69,7 +70,7 @@ func decodeArgs[A any](t *target, data []byte) (A, error) {
 	if isRunEnd || t.kind != kindJob && t.kind != kindStage {
 		return decodeShared[A](t, data)
 	}
-	if data = bytes.TrimSpace(data); len(data) == 0 || string(data) == "null" {
+	if data = bytes.TrimSpace(filter.TrimMark(data)); len(data) == 0 || string(data) == "null" {
 		data = []byte("{}") // a schedule or final stage without data
 	}
 	args, err := exactjson.Unmarshal[A](data)
@@ -100,7 +101,7 @@ func encodeShared[T any](a *App, subject string, value T) ([]byte, error) {
 // decodeShared decodes the payload of a topic or the input of a function. It ignores unknown fields, because the sender
 // may be another application. Its error dead-letters a message, and reaches a caller as INVALID_ARGS.
 func decodeShared[T any](t *target, data []byte) (T, error) {
-	value, err := exactjson.UnmarshalStandard[T](data)
+	value, err := exactjson.UnmarshalStandard[T](filter.TrimMark(data))
 	if err == nil {
 		err = validate(&value)
 	}

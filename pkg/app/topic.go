@@ -43,7 +43,8 @@ func (t *Topic[T]) Publish(ctx context.Context, payload T, opts ...client.Publis
 // [client.Client.Observe], and App.Run returns their errors. Set the concurrency with Subscriber.Work.
 func (t *Topic[T]) Observer(name string, opts ...client.WorkOption) *Subscriber[T] {
 	group := client.ConsumerGroup(t.app.qualify(name))
-	return t.subscriber(kindObserver, name, append([]client.WorkOption{group}, opts...))
+	member := client.ObserverID("app") // all workers are one member, so a new version's filter replaces the old one
+	return t.subscriber(kindObserver, name, append([]client.WorkOption{group, member}, opts...))
 }
 
 // Listener declares a non-durable subscriber. Each worker that serves it receives every message that is published while

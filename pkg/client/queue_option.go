@@ -225,8 +225,8 @@ func BackoffJitter(mode protocol.Jitter) QueueOption { return option("backoff_ji
 
 // Retention sets how long an observer's queue keeps receiving its topic after its last subscriber
 // goes offline, from 0 to one year. The observer misses messages published after that. The default
-// is the mesh's subscriber_retention_ms (30 s) on the builtin broker and unlimited on other durable
-// brokers. On a broker that stores no messages, Observe returns UNSUPPORTED unless d is 0.
+// is unlimited with an ObserverID or a ConsumerGroup, and otherwise the mesh's subscriber_retention_ms
+// (30 s). On a broker that stores no messages, Observe returns UNSUPPORTED unless d is 0.
 func Retention(d time.Duration) QueueOption { return option("retention", d.String()) }
 
 // RetainForever keeps an offline observer's queue receiving its topic until an operator removes it.

@@ -35,8 +35,8 @@ func (c *Client) Listen(ctx context.Context, topic string, h Handler, opts ...Wo
 // Timeout defaults to the mesh's activation_timeout_ms setting (initially
 // protocol.DefaultObserverTimeoutMs).
 //
-// After the observer disconnects, its queue keeps receiving the topic for the Retention period. The
-// queued messages are kept for the next observer with the same id.
+// The queue of an observer with an ObserverID or a ConsumerGroup keeps receiving the topic while the observer is offline,
+// until its Retention ends or an operator removes it. The next observer with the same id receives those messages.
 //
 // In addition to the errors of Work, Observe returns OBSERVER_ID_CONFLICT if another worker holds
 // the id or held it recently.
@@ -68,7 +68,10 @@ func (c *Client) ObserveFunction(ctx context.Context, topic, namespace, id strin
 
 func observerSpec(topic string, h Handler, opts []WorkOption) (clientwire.SubscriptionSpec, error) {
 	spec, err := topicSpec(protocol.KindObserve, topic, h, opts)
-	if err == nil && spec.ObserverID == "" && spec.Group == "" {
+	switch {
+	case spec.ObserverID != "":
+		spec.Ref = clientwire.RefStableID
+	case spec.Group == "":
 		spec.ObserverID = uuid.NewString()
 	}
 	return spec, err
@@ -123,8 +126,11 @@ func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (
 
 // ObserverID sets the id of an observer's durable queue. Only one worker can hold an id at a time.
 // A worker that restarts with the same Name and Namespace reclaims its id and receives the messages
-// queued meanwhile. The default is a random UUID, which leaves an orphaned queue when the observer
-// stops.
+// queued meanwhile. The default is a random UUID, whose queue becomes an orphan 30 seconds after the
+// observer stops.
+//
+// In a ConsumerGroup, the id only identifies the member, and replicas can share it. A member's Filter replaces the
+// previous one of that id.
 func ObserverID(id string) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.observerID = id
@@ -160,8 +166,8 @@ func (w *Worker) ObserverID() string { return w.spec.ObserverID }
 func (w *Worker) Dispose(ctx context.Context) error { return w.Stop(ctx) }
 
 // Filter delivers only the messages that match f to an observer; see package filter for the syntax.
-// Other messages are acknowledged without calling the handler. By default all messages are
-// delivered.
+// Other messages are acknowledged without calling the handler, and a payload that is not JSON is
+// dead-lettered. By default all messages are delivered.
 func Filter(f string) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		compiled, err := filter.Compile([]byte(f))

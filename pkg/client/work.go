@@ -64,7 +64,7 @@ func (c *Client) Work(ctx context.Context, execution, route string, h Handler, o
 func (c *Client) subscribe(ctx context.Context, spec clientwire.SubscriptionSpec, h Handler) (*Worker, error) {
 	w := c.newWorker(spec, h)
 	w.destination = w.spanDestination()
-	w.spec.Ref = c.session.nextRef()
+	w.spec.Ref = c.session.nextRef() + spec.Ref
 	if err := c.session.addWorker(ctx, w); err != nil {
 		return nil, errors.Join(err, w.drain(ctx))
 	}

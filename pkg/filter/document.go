@@ -34,8 +34,11 @@ const (
 )
 
 // Input resets d to the equivalent of {"input": payload} and returns d. The caller must not modify
-// payload while d is in use.
-func (d *Document) Input(payload []byte) *Document { return d.reset(payload, true) }
+// payload while d is in use. A byte-order mark is ignored.
+func (d *Document) Input(payload []byte) *Document { return d.reset(TrimMark(payload), true) }
+
+// TrimMark returns payload without the UTF-8 byte-order mark that some editors and libraries write before JSON.
+func TrimMark(payload []byte) []byte { return bytes.TrimPrefix(payload, []byte("\uFEFF")) }
 
 // Roots resets d to the JSON object raw and returns d. Filters can refer to its members input,
 // output, error, caller and metadata. Other members are ignored.

@@ -83,8 +83,8 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// ResultMaxBytes limits the total size of the kept results. The default is 256 MiB, and the minimum 1 MiB.
 	ResultMaxBytes int64 `json:"result_max_bytes,omitempty"`
 
-	// Retention is how long an offline observer's queue keeps receiving its topic. The default is the mesh's
-	// subscriber_retention_ms on the builtin broker, and RetentionForever on other durable brokers.
+	// Retention is how long an offline observer's queue keeps receiving its topic. The default is RetentionForever for a
+	// consumer group or a chosen observer id, and the mesh's subscriber_retention_ms for a generated id.
 	Retention Retention `json:"retention,omitempty"`
 }
 

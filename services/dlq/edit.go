@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -177,6 +178,7 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid JSON Patch: use a list of operations (RFC 6902), such as [{"op":"replace","path":"/amount","value":5}]; `+
 			`"op" is add, replace or test with a "value", move or copy with a "from", or remove`)
 	}
+	payload = filter.TrimMark(payload)
 	if trimmed := bytes.TrimSpace(payload); !json.Valid(trimmed) || !utf8.Valid(trimmed) || trimmed[0] != '{' && trimmed[0] != '[' {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the payload is not a JSON object or array, so it cannot be patched: replace the whole payload instead")
 	}

@@ -184,7 +184,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Applications: s.declared,
 	})
 	s.declared.Config, s.declared.Workers = s.config, s.workers
-	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
+	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked, ObserversOf: s.workers.ObserversOf}
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
 	s.schedules = &schedules.Store{
@@ -242,6 +242,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Handle(service, wire.OpFunctions, s.workers.ListFunctions),
 		mesh.Handle(service, wire.OpPolicy, s.workers.Policy),
 		mesh.Handle(service, wire.OpObservers, s.workers.ListObservers),
+		mesh.Handle(service, wire.OpObserverExpire, s.workers.ExpireObserver),
 		mesh.Handle(service, wire.OpObserverRemove, s.workers.RemoveObserver),
 		mesh.Handle(service, wire.OpConfig, s.config.Get),
 		mesh.Handle(service, wire.OpConfigEdit, s.config.Edit),

@@ -65,6 +65,7 @@ func (o *ownedShard) serve(index int) error {
 	e.Raw("discarded", wire.OwnerSubject(o.Name(), wire.VerbDiscarded), o.HandleDiscarded)
 	e.Raw("permits", wire.OwnerSubject(o.Name(), wire.VerbPermits), o.HandleDemand)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
+	shardhost.ServeVerb(e, wire.VerbExpire, o.ExpireSubscriber)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)
 	shardhost.ServeVerb(e, wire.VerbAwaitDefinitions, o.AwaitDefinitions)

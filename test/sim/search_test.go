@@ -31,6 +31,8 @@ var searchAreas = []struct {
 	{"mixed-pipelines", mixedBrokers, withRandomSteps(migratingOperations, startWorkload)},
 	{"containment", builtinBroker, runRandomShapes},
 	{"remote-containment", remoteBroker, runRandomShapes},
+	{"subscribers", builtinBroker, runOfflineSubscribers},
+	{"remote-subscribers", remoteBroker, runOfflineSubscribers},
 }
 
 // TestSearch runs random operations and faults until the search time is over.

@@ -236,7 +236,7 @@ func (b *documentBuilder) build(headers map[string][]string, payload []byte) *fi
 	b.raw = append(append(append(b.raw[:0], `{"metadata":{"headers":`...), encoded...), '}')
 	// Validating the payload on its own keeps it from adding roots to the document.
 	if b.document.Input(payload).IsJSON() {
-		b.raw = append(append(b.raw, `,"input":`...), payload...)
+		b.raw = append(append(b.raw, `,"input":`...), filter.TrimMark(payload)...)
 	}
 	b.raw = append(b.raw, '}')
 	return b.document.Roots(b.raw)

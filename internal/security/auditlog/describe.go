@@ -63,7 +63,7 @@ func targetOf(request any) string {
 	case wire.UserAddRequest:
 		r := q.Restrictions
 		return pairs("user", q.Name, "role", q.Role, "applications", strings.Join(r.Applications, ","), "executions", strings.Join(r.Executions, ","), "topics", strings.Join(r.Topics, ","),
-			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","), "limits", describeLimits(q.Limits))
+			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","), "limits", describeLimits(q.Limits), "keep_observers", q.KeepObservers)
 	case wire.UserLimitsRequest:
 		return pairs("user", q.Name, "limits", describeLimits(q.Limits))
 	default:

@@ -53,6 +53,7 @@ var samples = map[string]struct {
 	wire.OpTaskPause.Subject:      {wire.TaskRequest{ID: "t"}, wire.Task{Total: 5, Done: 2}, "task=t", "total=5 done=2"},
 	wire.OpTaskResume.Subject:     {wire.TaskResumeRequest{ID: "t", Rate: 10}, wire.Task{}, "task=t rate=10", "total=0"},
 	wire.OpTaskCancel.Subject:     {wire.TaskRequest{ID: "t"}, wire.Task{}, "task=t", "total=0"},
+	wire.OpObserverExpire.Subject: {wire.ObserverExpireRequest{Queue: "t::@g"}, wire.ObserverExpireReply{Filters: 1}, "queue=t::@g", "filters=1"},
 	wire.OpObserverRemove.Subject: {wire.ObserverRemoveRequest{Queue: "t::@g"}, wire.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
 	clientwire.SubjectExecutionSkip + "*": {
 		Skip{Execution: "e", All: true}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e all=true", "state=running",

@@ -262,6 +262,15 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	return unavailable(s.bucket.KV.Delete(ctx, userKey+name))
 }
 
+// WasRemoved reports whether a user of the given name was removed and has not been added again.
+func (s *Store) WasRemoved(ctx context.Context, name string) (bool, error) {
+	history, err := s.bucket.KV.History(ctx, userKey+name)
+	if errors.Is(err, jetstream.ErrKeyNotFound) || errors.Is(err, jetstream.ErrInvalidKey) {
+		return false, nil
+	}
+	return err == nil && history[len(history)-1].Operation() != jetstream.KeyValuePut, unavailable(err)
+}
+
 // RemoveAll deletes every user record, including malformed ones, which revokes all credentials. The
 // bucket must exist. Watchers are not notified, so call it before any client is admitted.
 func RemoveAll(ctx context.Context, js jetstream.JetStream) error {

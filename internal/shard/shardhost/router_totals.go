@@ -18,6 +18,7 @@ type Totals struct {
 	Delayed          int64 // delayed messages that stay in the shard because they have a unique key
 	Remote           RemoteTotals
 	Stalled          time.Duration // the longest time for which the head of a queue has not changed
+	Offline          time.Duration // the longest time for which a queue has received its topic for an offline subscriber
 	StalledQueues    map[wire.StallCause]int64
 	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
 	// uses.
@@ -41,7 +42,7 @@ func (t *Totals) Merge(o *Totals) {
 	t.Delayed += o.Delayed
 	t.Remote.merge(&o.Remote)
 	t.WithoutConsumers += o.WithoutConsumers
-	t.Stalled = max(t.Stalled, o.Stalled)
+	t.Stalled, t.Offline = max(t.Stalled, o.Stalled), max(t.Offline, o.Offline)
 	for cause, n := range o.StalledQueues {
 		t.StalledQueues[cause] += n
 	}

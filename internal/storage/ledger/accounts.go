@@ -108,6 +108,14 @@ func (q *Queue) Account() uint32 {
 // Publisher returns the message.PublisherHash of the user who is charged for e.
 func (e *Entry) Publisher() uint32 { return e.publisher }
 
+// ownerOverride returns the Meta.Owner with which the message e was stored.
+func (e *Entry) ownerOverride() uint32 {
+	if e.flags.has(flagOwnerOverride) {
+		return e.publisher
+	}
+	return 0
+}
+
 // SetPublisher sets the Publisher of an entry that belongs to no ledger, such as one of a remote broker.
 func (e *Entry) SetPublisher(owner uint32) { e.publisher = owner }
 

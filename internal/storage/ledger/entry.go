@@ -131,6 +131,7 @@ const (
 	flagRemoved                         // finished or transferred, and no longer in the ledger
 	flagMetaInMemory                    // the complete Meta is available without a read
 	flagGroupOverride                   // Group comes from Meta.Group
+	flagOwnerOverride                   // publisher comes from Meta.Owner
 	flagResult                          // see results.go
 	flagSharedBody                      // Entries in other queues may share the message.
 	flagRecord                          // see Record

@@ -134,7 +134,7 @@ func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 	if meta.History == nil {
 		meta.History = l.histories.get(e.Key)
 	}
-	meta.Error, meta.Group = message.Truncate(meta.Error, protocol.MaxErrorText), e.ownGroup()
+	meta.Error, meta.Group, meta.Owner = message.Truncate(meta.Error, protocol.MaxErrorText), e.ownGroup(), e.ownerOverride()
 	return &meta
 }
 

@@ -222,6 +222,10 @@ func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 		s.setMembership(e, r.Membership)
 		return
 	}
+	if meta.Owner != 0 {
+		e.publisher = meta.Owner
+		e.flags |= flagOwnerOverride
+	}
 	s.setMembership(e, r.Membership)
 	s.entries.put(e)
 	s.messages++
@@ -618,6 +622,6 @@ func (s *state) metaOf(e *Entry) message.Meta {
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
 		WorkerLost: uint32(failures.WorkerLost), Incomplete: uint32(failures.Incomplete), Snoozes: failures.Snoozes, FirstFailure: failures.FirstFailure,
 		Due: e.Due, Group: e.ownGroup(), Spans: s.traced.get(e.Key).spans, History: s.histories.get(e.Key), Extra: s.extras.get(e.Key),
-		IncompatibleSince: s.refused.get(e.Key),
+		IncompatibleSince: s.refused.get(e.Key), Owner: e.ownerOverride(),
 	}
 }

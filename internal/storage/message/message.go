@@ -62,10 +62,11 @@ type Meta struct {
 	// FinalState is 0 for a message. For the result of a finished message, it is the ledger.Counter that gives the
 	// cause, and Due is when the result expires.
 	FinalState uint8
-	// RecordKind and Owner are 0 for a message, and otherwise hold fields of a ledger.Record. A result also has an Owner.
+	// RecordKind is 0 for a message, and otherwise holds the field of a ledger.Record.
 	RecordKind uint8
-	Owner      uint32
-	Extra      []byte
+	// Owner, if not 0, is charged in place of Message.Account. For a message it is set when that is stored, and cannot change.
+	Owner uint32
+	Extra []byte
 }
 
 // Size returns the bytes of the headers, the body and the original body, which is the size that

@@ -43,7 +43,7 @@ const HoldTimeout = 5 * time.Second
 // execution (pipeline run). Zero values mean unset: the queue keeps its stored QueueOptions, or
 // else uses its broker's defaults. Concurrency is a pointer because 0 pauses the subscription.
 type SubscriptionSpec struct {
-	Ref string `json:"ref"` // chosen by the worker and unique among its subscriptions
+	Ref string `json:"ref"` // chosen by the worker and unique among its subscriptions; see also RefStableID
 	// Execution and Route name the queue for KindWork. A topic subscription may set Execution,
 	// which then appears in the subscription's name.
 	Execution string        `json:"execution"`

@@ -129,6 +129,8 @@ type Copy struct {
 	Group uint64
 	// Due overrides Publish.Due if it is later.
 	Due int64
+	// Owner, if nonzero, is the message.Meta.Owner of a copy in the ledger.
+	Owner uint32
 }
 
 // Receipt is the result of a successful publish.

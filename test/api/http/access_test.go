@@ -167,7 +167,7 @@ var operationAccess = map[string]string{
 	"remove-job-queue":     "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",
 	"pause-queues": "operator", "resume-queues": "operator", "purge-queues": "operator", "cancel-message": "operator",
-	"remove-observer": "operator", "mq-diagnostic": "operator", "accept-loss": "operator", "list-audit-log": "operator",
+	"remove-observer": "operator", "expire-observer": "operator", "mq-diagnostic": "operator", "accept-loss": "operator", "list-audit-log": "operator",
 	"add-webhook": "operator", "replace-webhook": "operator", "remove-webhook": "operator", "rotate-webhook-secret": "operator",
 }
 

@@ -39,6 +39,7 @@ var documents = []any{
 	wire.StoredOptions{}, wire.RouteDepth{}, wire.QueueStall{}, wire.IncompatibleMessages{},
 	wire.QueueInfo{}, wire.QueuesPage{}, wire.QueuesRequest{}, wire.Ready{}, clientwire.RegisterReply{},
 	clientwire.RefusedSubscription{}, wire.ObserversRequest{}, wire.ObserversPage{}, wire.ObserverInfo{}, wire.ObserverOwner{}, wire.ObserverRemoveRequest{}, wire.ObserverRemoveReply{}, wire.DeleteQueueRequest{}, wire.DeleteQueueReply{},
+	wire.ObserverExpireRequest{}, wire.ObserverExpireReply{}, wire.MemberFilter{},
 	wire.Settings{}, wire.ObserverSettings{}, clientwire.RegisteredSubscription{}, wire.Stats{}, wire.LedgerAudit{}, wire.HistoryRequest{}, wire.HistoryReply{}, wire.FilteredSubscription{}, wire.History{}, wire.HistoryEvent{}, wire.EntryRequest{}, wire.EntryState{}, wire.AuditGap{}, wire.AuditRoute{}, wire.AuditHandovers{}, wire.AuditSpan{}, wire.Subscription{}, wire.SubscriptionInfo{},
 	clientwire.SubscriptionSpec{}, wire.RateLimits{}, wire.SharedRates{}, protocol.QueueOptions{}, wire.SubscriptionsPage{}, wire.SubscriptionsRequest{}, wire.Worker{},
 	wire.DelayedOpReply{}, wire.DelayedOpRequest{}, wire.DelayedListRequest{}, wire.DelayedMessage{}, wire.DelayedPage{},

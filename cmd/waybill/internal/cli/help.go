@@ -85,9 +85,10 @@ var examples = map[string]string{
 
 	"observer match": "waybill observer match --filter urgent.json --document '{\"input\": {\"priority\": \"low\"}}' --explain",
 
-	"observer ls":   "waybill observer ls\nwaybill observer ls orders.created --orphans",
-	"observer show": "waybill observer show orders.created::observer:billing",
-	"observer rm":   "waybill observer rm orders.created::observer:billing",
+	"observer ls":     "waybill observer ls\nwaybill observer ls orders.created --orphans",
+	"observer show":   "waybill observer show orders.created::observer:billing",
+	"observer expire": "waybill observer expire orders.created::observer:billing",
+	"observer rm":     "waybill observer rm orders.created::observer:billing",
 
 	"webhook add":    "waybill webhook add parser http://127.0.0.1:9000/parse --queue run-1/parse\nwaybill webhook add mail https://mail.example/hook --topic orders.created\nwaybill webhook add bills https://bills.example/hook --topic orders.paid --secret '{file:bills}'",
 	"webhook ls":     "waybill webhook ls",
@@ -225,6 +226,7 @@ var details = map[string]string{
 	"execution wait":          "Returns when a closed execution has ended, or an open one has no ready, running or delayed message. Shows the progress of each route on a terminal. Exits with 0 if the execution has succeeded or is idle without failed items, 10 if it has failed, has failed items that are not skipped or can no longer succeed, 11 if it was cancelled, 5 after the timeout, and 6 if it is unknown. Prints a warning and keeps waiting if a queue is paused, has no consumer or is blocked by a dead letter.",
 	"observer match":          "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
 	"init":                    "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
+	"observer expire":         "A subscriber without workers keeps its messages, but receives no new ones until a worker returns. A consumer group with workers forgets the filters of its offline members, and drops the messages that only those match.",
 	"observer rm":             "Also deletes the messages and dead letters in the removed queues.",
 	"pub queue":               "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":               "Returns when the message is stored for all subscribers.",

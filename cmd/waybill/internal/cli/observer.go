@@ -15,10 +15,11 @@ import (
 )
 
 type observerCmd struct {
-	Ls    observerLsCmd   `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
-	Show  observerShowCmd `cmd:"" help:"Show a durable topic subscriber or consumer group."`
-	Rm    observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups."`
-	Match filterTestCmd   `cmd:"" help:"Check whether a message filter matches a JSON document."`
+	Ls     observerLsCmd     `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
+	Show   observerShowCmd   `cmd:"" help:"Show a durable topic subscriber or consumer group."`
+	Expire observerExpireCmd `cmd:"" help:"Stop storing messages for an offline observer or group member."`
+	Rm     observerRmCmd     `cmd:"" help:"Remove offline observers and consumer groups."`
+	Match  filterTestCmd     `cmd:"" help:"Check whether a message filter matches a JSON document."`
 }
 
 type observerLsCmd struct {
@@ -46,7 +47,7 @@ func (c *observerLsCmd) list(a *app) error {
 			o := &observers[i]
 			n := counts(&o.QueueInfo)
 			g.row(o.Queue, o.State, n.ready, n.inFlight, n.delayed, n.dead, o.Counters[wire.CountMissed], cmp.Or(o.Retention, "-"),
-				len(o.Members), ago(o.DetachedAt), lastWorker(o))
+				len(o.Members), ago(offlineSince(o)), lastWorker(o))
 		}
 		a.printGrid(g, "no observers; create one with "+a.command("observe TOPIC --id ID"))
 		printPartialReasons(a, observers, func(o *wire.ObserverInfo) string { return o.PartialReason }, missing...)
@@ -64,6 +65,14 @@ func missingServices(observers []wire.ObserverInfo) (missing []string) {
 		}
 	}
 	return missing
+}
+
+// offlineSince returns when a subscriber lost its last worker, or when the first of its offline members left.
+func offlineSince(o *wire.ObserverInfo) time.Time {
+	if n := len(o.OfflineFilters); n > 0 {
+		return o.OfflineFilters[n-1].OfflineSince
+	}
+	return o.DetachedAt
 }
 
 func lastWorker(o *wire.ObserverInfo) string {
@@ -134,11 +143,41 @@ func reportObserver(a *app, o *wire.ObserverInfo) {
 			a.printField("unsupported", m.Effective.Unsupported)
 		}
 	}
+	for _, f := range o.OfflineFilters {
+		a.printField("offline member", fmt.Sprintf("%s, left %s, filter %s", cmp.Or(f.Member, "without an id"), ago(f.OfflineSince), printable(cmp.Or(f.Filter, "{}"))))
+	}
+}
+
+type observerExpireCmd struct {
+	Queue string `arg:"" help:"Queue to expire: TOPIC::observer:ID (a durable topic subscriber) or TOPIC::@GROUP (a consumer group)."`
+
+	confirmFlag
+}
+
+func (c *observerExpireCmd) Run(a *app) error {
+	err := c.confirm(a, deletion{
+		action: "Stop storing messages for the offline workers of " + c.Queue,
+		check:  func() error { return checkExists(a, []admin.Source{{Queue: c.Queue}}) },
+	})
+	if err != nil {
+		return err
+	}
+	r, err := call(a, wire.OpObserverExpire, wire.ObserverExpireRequest{Queue: c.Queue})
+	if err != nil {
+		return err
+	}
+	return a.show(r, func() {
+		if r.Receiving {
+			a.printf("%s has workers and still receives its topic; removed %s of offline members", r.Queue, plural(int64(r.Filters), "filter", "filters"))
+		} else {
+			a.printf("%s no longer receives its topic; stored messages are kept", r.Queue)
+		}
+	})
 }
 
 type observerRmCmd struct {
 	Queues  []string `arg:"" optional:"" name:"queue" help:"Queues to remove, each TOPIC::observer:ID (a durable topic subscriber) or TOPIC::@GROUP (a consumer group)."`
-	Orphans bool     `help:"Remove all observers (durable topic subscribers) that have been without a worker for so long that their queues no longer receive new messages."`
+	Orphans bool     `help:"Remove all observers (durable topic subscribers) in the state orphan, such as those whose retention has expired."`
 	Topic   string   `help:"With --orphans, remove only the subscribers of this topic." placeholder:"TOPIC"`
 
 	confirmFlag

@@ -57,6 +57,8 @@ type userAddCmd struct {
 
 	Limit    []string `name:"user-limit" sep:"none" help:"Set a limit to a value other than its default, such as workers=5000; see 'waybill user limits --help'. Repeatable." placeholder:"LIMIT=N"`
 	External bool     `help:"Create no NATS key, because an external NATS server authenticates the user."`
+
+	KeepObservers bool `help:"Give the user the observer queues of a removed user of the same name, with their messages."`
 }
 
 func (c *userAddCmd) Run(a *app) error {
@@ -64,7 +66,7 @@ func (c *userAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	q := wire.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions(), Limits: limits}
+	q := wire.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions(), Limits: limits, KeepObservers: c.KeepObservers}
 	if err := access.Validate(&wire.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: limits}); err != nil {
 		return err
 	}
@@ -251,12 +253,12 @@ func (c *userRmCmd) Run(a *app) error {
 	return nil
 }
 
-// reportObservers names the observer queues that a new user with the same name would inherit. It
+// reportObservers names the observer queues that the user has left. It
 // runs after the removal, so that an unavailable router cannot delay a revocation.
 func (c *userRmCmd) reportObservers(a *app) {
 	observers, err := request(a, admin.AllObservers, wire.ObserversRequest{})
 	if err != nil {
-		a.hintf("failed to check for observer queues that a new user named %s would inherit (%s); list them with %s", c.Name, protocol.CodeOf(err), a.command("observer ls"))
+		a.hintf("failed to check for observer queues of %s (%s); list them with %s", c.Name, protocol.CodeOf(err), a.command("observer ls"))
 		return
 	}
 	var queues []string
@@ -266,7 +268,7 @@ func (c *userRmCmd) reportObservers(a *app) {
 		}
 	}
 	if len(queues) > 0 {
-		a.hintf("the user's observer queues remain, and a new user named %s would inherit them with their messages", c.Name)
+		a.hintf("the user's observer queues remain; a new user named %s gets them only with --keep-observers", c.Name)
 		a.hintf("  next: remove them with %s", a.command("observer rm "+strings.Join(queues, " ")))
 	}
 }

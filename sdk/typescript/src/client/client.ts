@@ -606,5 +606,6 @@ function functionName(namespace: string, id: string): FunctionName {
 
 function observerSpec(topic: string, options: ObserveOptions): SubscriptionSpec {
   const observerId = options.observerId ?? (options.consumerGroup === undefined ? randomUUID() : undefined);
-  return { ...subscriptionSpec({ ...options, observerId }), kind: "observe", topic: parseTopic(topic) };
+  const ref = options.observerId === undefined ? "" : ":stable"; // otherwise the mesh would let a UUID expire
+  return { ...subscriptionSpec({ ...options, observerId }), kind: "observe", topic: parseTopic(topic), ref };
 }

@@ -241,7 +241,7 @@ export class ReceivedDelivery implements Delivery {
 
   json<T>(): T {
     try {
-      return JSON.parse(this.text()) as T;
+      return nativeCodec.decode(this.data) as T;
     } catch (cause) {
       throw new RejectError("the payload is not JSON", { cause });
     }

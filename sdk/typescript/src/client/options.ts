@@ -170,7 +170,7 @@ export interface QueueOptions {
   backoffJitter?: "none" | "equal" | "full" | undefined;
   /**
    * How long an observer's queue keeps receiving its topic without a subscriber, in milliseconds: up to one year, or
-   * Infinity. The default is 30 s on the builtin broker, and unlimited on other durable brokers.
+   * Infinity. The default is Infinity with an `observerId` or a `consumerGroup`, and otherwise 30 s.
    */
   retentionMs?: number | undefined;
   /**

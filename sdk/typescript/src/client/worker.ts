@@ -36,6 +36,8 @@ export interface SubscriptionSpec extends Origin {
   readonly concurrency: number | undefined;
   readonly type: string | undefined;
   readonly observer_id: string | undefined;
+  /** The end of the subscription's ref. */
+  readonly ref?: string;
   readonly group: string | undefined;
   readonly target?: { namespace: string; id: string } | undefined;
 }
@@ -75,7 +77,7 @@ export class Subscription implements Worker, Member {
     source: string,
     handler: Handler,
   ) {
-    this.key = session.newRef();
+    this.key = session.newRef() + (spec.ref ?? "");
     this.consumer = new Consumer(
       session,
       { source, origin: spec, concurrency: spec.concurrency, isFifo: spec.type === "fifo" },

@@ -18,8 +18,10 @@ export interface Codec {
 const longNumber = new RegExp("\\d".repeat(16)); // V8 searches for this much faster than for \d{16}
 const longInteger = /(?:^|[\s,:[])-?\d{16}/; // excludes fractions and most strings
 
+/** Returns the text of a JSON payload without its byte-order mark, which `JSON.parse` refuses. */
 function textOf(data: Uint8Array): string {
-  return Buffer.from(data.buffer, data.byteOffset, data.length).toString();
+  const text = Buffer.from(data.buffer, data.byteOffset, data.length).toString();
+  return text.startsWith("\uFEFF") ? text.slice(1) : text;
 }
 
 /** JSON as JavaScript implements it, which rounds large integers. */

@@ -44,6 +44,14 @@ func (s *workerAPI) registerObservers(api huma.API) {
 	}, func(in *observerInput) wire.ObserverRemoveRequest {
 		return wire.ObserverRemoveRequest{Queue: in.Queue}
 	})
+	addCall(api, s.nc, wire.OpObserverExpire, huma.Operation{
+		OperationID: "expire-observer", Method: http.MethodPost, Path: "/observers/{queue}/expire", Tags: tags,
+		Summary: "Stop storing messages for an offline observer or group member",
+		Description: "A subscriber without workers keeps its messages, but receives no new ones until a worker returns. " +
+			"A consumer group with workers forgets the filters of its offline members, and drops the messages that only those match.",
+	}, func(in *observerInput) wire.ObserverExpireRequest {
+		return wire.ObserverExpireRequest{Queue: in.Queue}
+	})
 }
 
 func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[wire.ObserverInfo], error) {

@@ -79,7 +79,8 @@ func (d *Dispatcher) Run(ctx context.Context) {
 		},
 		OnSynced: func() {
 			warned = false
-			for name := range missing {
+			for name, sub := range missing {
+				d.retire(ctx, sub, nil)
 				d.stop(name)
 			}
 		},
@@ -101,6 +102,7 @@ func (d *Dispatcher) applyEntry(ctx context.Context, entry jetstream.KeyValueEnt
 		return // stale entry from a lagging replica
 	}
 	if entry.Operation() != jetstream.KeyValuePut {
+		d.retire(ctx, previous, nil)
 		d.stop(name)
 		return
 	}
@@ -113,6 +115,7 @@ func (d *Dispatcher) applyEntry(ctx context.Context, entry jetstream.KeyValueEnt
 		previous.doc.Store(rec)
 		return
 	}
+	d.retire(ctx, previous, rec)
 	d.stop(name)
 	d.start(ctx, rec, previous)
 }

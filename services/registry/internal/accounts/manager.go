@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,6 +25,8 @@ type Manager struct {
 	Store *users.Store
 	// RemoveRevoked deregisters the workers that a former user of the given name registered.
 	RemoveRevoked func(ctx context.Context, user string) error
+	// ObserversOf returns the queues of the observers whose ids belong to a user.
+	ObserversOf func(ctx context.Context, user string) ([]string, error)
 
 	removing sync.Mutex // keeps two admins from removing each other at the same time
 }
@@ -66,7 +69,32 @@ func (m *Manager) add(ctx context.Context, q wire.UserAddRequest) (*wire.User, e
 	if err := m.RemoveRevoked(ctx, q.Name); err != nil { // the new user must not receive their deliveries
 		return nil, err
 	}
+	if !q.KeepObservers {
+		if err := m.checkNoObservers(ctx, q.Name); err != nil {
+			return nil, err
+		}
+	}
 	return m.Store.Add(ctx, q)
+}
+
+// checkNoObservers returns CONFLICT if a new user would inherit the observer queues of a removed one. Other names are not
+// checked, so that adding them needs no router.
+func (m *Manager) checkNoObservers(ctx context.Context, name string) error {
+	if wasRemoved, err := m.Store.WasRemoved(ctx, name); !wasRemoved {
+		return err
+	}
+	queues, err := m.ObserversOf(ctx, name)
+	switch {
+	case err != nil:
+		return protocol.Errorf(protocol.CodeUnavailable,
+			"user %s was not added, because the observer queues of the removed user of that name cannot be listed (%v): repeat the request, or pass --keep-observers", name, err)
+	case len(queues) > 0:
+		const maxNamed = 10
+		return protocol.Errorf(protocol.CodeConflict, "user %s was not added, because it would inherit observer queues (%d) of the removed user of that name: "+
+			"remove them with `waybill observer rm %s`, or pass --keep-observers", name, len(queues), strings.Join(queues[:min(len(queues), maxNamed)], " "))
+	default:
+		return nil
+	}
 }
 
 func (m *Manager) remove(ctx context.Context, q wire.UserRemoveRequest) (protocol.Empty, error) {

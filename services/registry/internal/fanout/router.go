@@ -60,12 +60,22 @@ func (c *Client) Define(ctx context.Context, q wire.ShardDefineRequest) (reply w
 // DeleteQueue discards a queue and its messages on its router shard. It returns UNAVAILABLE if no
 // router has ever started.
 func (c *Client) DeleteQueue(ctx context.Context, queue string) (wire.DeleteQueueReply, error) {
+	return requestSubscriber[wire.DeleteQueueReply](ctx, c, queue, wire.VerbDeleteQueue, wire.DeleteQueueRequest{Queue: queue})
+}
+
+// Expire ends the retention of a subscriber on its router shard. It returns UNAVAILABLE if no router has ever started.
+func (c *Client) Expire(ctx context.Context, q wire.ObserverExpireRequest) (wire.ObserverExpireReply, error) {
+	return requestSubscriber[wire.ObserverExpireReply](ctx, c, q.Queue, wire.VerbExpire, q)
+}
+
+// requestSubscriber sends one request to the router shard of a subscriber's queue.
+func requestSubscriber[R any](ctx context.Context, c *Client, queue, verb string, request any) (reply R, _ error) {
 	total, err := c.shardCount(ctx)
 	if err != nil {
-		return wire.DeleteQueueReply{}, err
+		return reply, err
 	}
 	if total == 0 {
-		return wire.DeleteQueueReply{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics require a router")
+		return reply, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics require a router")
 	}
-	return mesh.Request[wire.DeleteQueueReply](ctx, c.nc, wire.OwnerSubject(routerShard(queue, total), wire.VerbDeleteQueue), wire.DeleteQueueRequest{Queue: queue})
+	return mesh.Request[R](ctx, c.nc, wire.OwnerSubject(routerShard(queue, total), verb), request)
 }

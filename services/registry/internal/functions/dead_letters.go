@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -114,11 +115,11 @@ func deadMessage(letter *protocol.DeadLetter) wire.DLQMessage {
 	}
 }
 
-// payloadJSON returns b unchanged if it is JSON, as a string if it is UTF-8, and as base64
+// payloadJSON returns b itself if it is JSON, as a string if it is UTF-8, and as base64
 // otherwise.
 func payloadJSON(b []byte) json.RawMessage {
-	if json.Valid(b) {
-		return b
+	if value := filter.TrimMark(b); json.Valid(value) {
+		return value
 	}
 	var value any = b
 	if utf8.Valid(b) {

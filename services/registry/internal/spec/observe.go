@@ -38,6 +38,22 @@ func normalizeSource(spec *clientwire.SubscriptionSpec) error {
 	return checkTopic(spec)
 }
 
+// namingOf returns wire.Subscription.Naming. It must precede normalizeSource.
+func namingOf(spec *clientwire.SubscriptionSpec) wire.Naming {
+	switch {
+	case spec.FunctionID != "":
+		return wire.NamingFunction
+	case spec.Kind != protocol.KindObserve || spec.Group != "":
+		return ""
+	case spec.ObserverID == "":
+		return wire.NamingGenerated
+	case strings.HasSuffix(spec.Ref, clientwire.RefStableID):
+		return wire.NamingStable
+	default:
+		return ""
+	}
+}
+
 // checkTopic rejects an observer without a topic. It returns INVALID_ARGS and not INVALID_NAME,
 // because an argument is missing.
 func checkTopic(spec *clientwire.SubscriptionSpec) error {

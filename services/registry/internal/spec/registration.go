@@ -143,7 +143,7 @@ func checkText(field, text string) error {
 
 // buildSubscription validates one subscription. It leaves unset options for the router to resolve.
 func buildSubscription(h *clientwire.RegisterRequest, requested clientwire.SubscriptionSpec) (wire.Subscription, error) {
-	spec := &requested
+	spec, naming := &requested, namingOf(&requested)
 	if err := normalizeSource(spec); err != nil {
 		return wire.Subscription{}, err
 	}
@@ -153,7 +153,7 @@ func buildSubscription(h *clientwire.RegisterRequest, requested clientwire.Subsc
 	id := subscriptionID(h.WorkerID, spec.Ref)
 	sub := wire.Subscription{
 		ID: id, Ref: spec.Ref, Worker: h.WorkerID, Kind: cmp.Or(spec.Kind, protocol.KindWork), Execution: spec.Execution,
-		Deliver:            deliverSubject(h, id),
+		Deliver: deliverSubject(h, id), Naming: naming,
 		ConcurrencyDefault: spec.Concurrency == nil,
 		Draining:           spec.Draining, QueueOptions: wire.NormalizeOptions(spec.QueueOptions, spec.Kind),
 	}

@@ -53,6 +53,16 @@ func (d *Directory) RemoveObserver(ctx context.Context, q wire.ObserverRemoveReq
 	return removed, err
 }
 
+// ExpireObserver ends the retention of an observer or consumer group at an operator's request.
+func (d *Directory) ExpireObserver(ctx context.Context, q wire.ObserverExpireRequest) (wire.ObserverExpireReply, error) {
+	if _, err := parseObserverQueue(q.Queue); err != nil {
+		return wire.ObserverExpireReply{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
+	defer cancel()
+	return d.shards.Expire(ctx, q)
+}
+
 // purgeQueue discards a queue's delayed messages, then its ready messages, then its dead letters.
 // It returns the number of messages that may remain.
 func (d *Directory) purgeQueue(ctx context.Context, q *wire.ObserverRemoveRequest, removed *wire.ObserverRemoveReply, known *bool) (left int64, err error) {

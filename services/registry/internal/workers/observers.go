@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -58,6 +59,17 @@ func (d *Directory) ListObservers(ctx context.Context, q wire.ObserversRequest) 
 		return page, err
 	}
 	return page, d.ids.addOwners(ctx, page.Observers)
+}
+
+// ObserversOf returns the queues of the observers whose ids have the prefix of a user. It fails if a router shard does not reply.
+func (d *Directory) ObserversOf(ctx context.Context, user string) (names []string, _ error) {
+	queues, err := admin.SubscriberQueues(ctx, d.nc)
+	for i := range queues {
+		if info, ok := d.observer(&queues[i]); ok && strings.HasPrefix(info.ObserverID, user+":") {
+			names = append(names, info.Queue)
+		}
+	}
+	return names, err
 }
 
 // addEffectiveToMembers adds to every member subscription the options that actually apply on its

@@ -20,7 +20,7 @@ var coreCases = []string{
 	// Ordering.
 	"Order", "FIFOHolds", "FIFOGroups", "FIFOKeepsPlace", "Blocked", "Priority",
 	// Topics.
-	"Topic", "ObserverRetries", "ObserverReturns", "ObserverRemoved", "Group", "TopicDeadLetters",
+	"Topic", "ObserverRetries", "ObserverReturns", "ObserverRemoved", "Group", "TopicDeadLetters", "Offline_StableNames", "Payload_UnreadableForSubscriber",
 	// Inspection and purging.
 	"Capabilities", "Counters", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
 	// Executions.

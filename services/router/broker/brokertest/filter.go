@@ -49,7 +49,7 @@ func (s *suite) filters() {
 	unmatched := s.worker(filtered(topic, "nobody", `{"input.priority":{"$eq":"none"}}`))
 	all := s.worker(observe(topic, "all"))
 	payloads := []string{
-		`{"priority":"low"}`, `{"priority":"high","n":1}`, `not JSON`, ``, `{"priority":"high","n":2}`, `null`,
+		`{"priority":"low"}`, `{"priority":"high","n":1}`, `7`, `{}`, `{"priority":"high","n":2}`, `null`,
 		`[{"priority":"high"}]`, `{"priority":"h\u0069gh","n":3}`, `"high"`,
 	}
 	for _, p := range payloads {
@@ -284,8 +284,8 @@ func (s *suite) serial() {
 	s.settled(s.observerQueue(topic, "a"), 0)
 }
 
-// groupField checks that message_group_field takes the group from the payload. Messages without the
-// field share one group.
+// groupField checks that message_group_field takes the group from the payload. A message without the
+// field is a dead letter.
 func (s *suite) groupField() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "a", `{"type":"fifo","message_group_field":"session"}`))
@@ -294,13 +294,13 @@ func (s *suite) groupField() {
 	}
 	s.publishTopic(topic, []byte(`not JSON`))
 	first := map[string]delivery{}
-	for range 4 { // groups x, y, 7 and the default group
+	for range 3 { // groups x, y and 7
 		d := w.next()
 		first[string(d.Data)] = d
 	}
 	s.consistently("one of each group", func() bool { return len(w.deliveries) == 0 })
-	for _, n := range []int{0, 2, 3, 6} {
-		session := map[int]string{0: `"x"`, 2: `"y"`, 3: `7`, 6: `null`}[n]
+	for _, n := range []int{0, 2, 3} {
+		session := map[int]string{0: `"x"`, 2: `"y"`, 3: `7`}[n]
 		if _, ok := first[fmt.Sprintf(`{"session":%s,"n":%d}`, session, n)]; !ok {
 			s.Errorf("message %d is not among the first deliveries of the groups: %v", n, first)
 		}
@@ -308,10 +308,10 @@ func (s *suite) groupField() {
 	for _, d := range first {
 		d.end(protocol.Acknowledged)
 	}
-	for range 9 - len(first) {
+	for range 6 - len(first) {
 		w.next().end(protocol.Acknowledged)
 	}
-	s.settled(s.observerQueue(topic, "a"), 0)
+	s.settled(s.observerQueue(topic, "a"), 3)
 }
 
 // groupFieldKept checks that a message keeps its group when it is published to an offline observer,

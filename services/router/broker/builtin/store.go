@@ -48,7 +48,7 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 		s.metas = append(s.metas, message.Meta{Queue: p.Queue, Attempt: 1, Due: p.Due, Spans: p.Spans})
 	}
 	for _, to := range p.To {
-		s.metas = append(s.metas, message.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Spans: p.Spans})
+		s.metas = append(s.metas, message.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Owner: to.Owner, Spans: p.Spans})
 	}
 	for i := 0; i < len(s.metas) && p.Segment == broker.TailSegment; i++ {
 		s.metas[i].SetSegment(uint64(p.Segment))

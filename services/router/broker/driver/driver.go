@@ -130,4 +130,6 @@ type Defaults struct {
 	PriorityField string
 	// RetryDelay replaces the default backoff when Capabilities.Delay is DelayFixed.
 	RetryDelay time.Duration
+	// KeepsGeneratedObservers keeps an offline observer bound to its topic even if its id was generated.
+	KeepsGeneratedObservers bool
 }

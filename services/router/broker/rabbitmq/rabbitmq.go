@@ -104,7 +104,10 @@ func (b *Broker) ValidateName(queue string) error {
 func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	o := &b.layout.o
-	info.Defaults = driver.Defaults{MaxRetries: o.MaxAttempts, Concurrency: o.PrefetchCount, FIFO: o.QueueMode == protocol.TypeFIFO, PriorityField: o.PriorityField}
+	info.Defaults = driver.Defaults{
+		MaxRetries: o.MaxAttempts, Concurrency: o.PrefetchCount, FIFO: o.QueueMode == protocol.TypeFIFO, PriorityField: o.PriorityField,
+		KeepsGeneratedObservers: true,
+	}
 	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
 	info.DelaysNewQueues, info.HasHoldingQueues = true, true
 	info.HasConsumerTimeout = true

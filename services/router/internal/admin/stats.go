@@ -51,6 +51,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 			"queues_without_consumers": float64(sum.WithoutConsumers),
 			"queues_paused":            float64(sum.Paused),
 			"stalled_seconds":          sum.Stalled.Seconds(),
+			"observer_offline_seconds": sum.Offline.Seconds(),
 			"queue_messages_ratio":     sum.MessagesRatio,
 			"queue_bytes_ratio":        sum.BytesRatio,
 		},

@@ -114,9 +114,9 @@ func (j *jobHeaders) addTo(h map[string][]string) map[string][]string {
 }
 
 // setJobOrdering validates that the job's payload is JSON and sets its group and priority from the
-// fields that the queue definition names. An empty payload becomes null.
+// fields that the queue definition names. An empty payload becomes null, and a byte-order mark is removed.
 func (p *request) setJobOrdering(d *protocol.QueueOptions, document *filter.Document) error {
-	if len(p.Message.Body) == 0 {
+	if p.Message.Body = filter.TrimMark(p.Message.Body); len(p.Message.Body) == 0 {
 		p.Message.Body = []byte("null")
 	}
 	group, err := message.JobGroup(p.Route.NamedQueue, d, document.Input(p.Message.Body))

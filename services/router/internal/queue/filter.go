@@ -15,7 +15,8 @@ import (
 // message that matches no current consumer is not stored. A queue without consumers stores
 // everything, because the next consumer may have a different filter. At delivery time, the current
 // filters make the final decision. In both cases a message that does not match is counted as
-// filtered and never delivered.
+// filtered and never delivered. The filters of a group's offline members count like those of busy
+// consumers. A payload that is not JSON is stored, and is rejected at delivery time.
 
 // setFilter compiles the subscription's filter. If the filter uses syntax from a newer version, the
 // consumer matches every message, so that none is dropped, but receives no deliveries.
@@ -36,8 +37,8 @@ func (c *Consumer) setFilter(s *wire.Subscription) {
 	c.filter = f
 }
 
-// rebuildFilters collects the distinct filters of the queue's consumers. The list is empty if any
-// consumer accepts all messages.
+// rebuildFilters collects the distinct filters of the queue's consumers, followed by those of its offline members. The
+// list is empty if there is no consumer, or if any consumer accepts all messages.
 func (q *Queue) rebuildFilters() {
 	if q.Jobs != nil {
 		return // jobs are not filtered
@@ -56,11 +57,23 @@ func (q *Queue) rebuildFilters() {
 			filtering.filters = append(filtering.filters, c.filter)
 		}
 	}
+	if len(q.Consumers) == 0 {
+		return
+	}
+	for _, text := range q.Absence().Filters {
+		f, err := filter.Compile([]byte(text))
+		if err != nil { // the member has no filter, or one from a newer version
+			f = &filter.Filter{}
+		}
+		filtering := q.filtering.Edit()
+		filtering.filters = append(filtering.filters, f)
+	}
 }
 
-// MatchesAnyFilter reports whether any consumer of the queue accepts the payload d.
-func (q *Queue) MatchesAnyFilter(d *filter.Document) bool {
-	return len(q.filtering.Get().filters) == 0 || slices.ContainsFunc(q.filtering.Get().filters, func(f *filter.Filter) bool { return f.Match(d) })
+// FiltersOut reports whether the payload d is JSON that no member of the queue accepts.
+func (q *Queue) FiltersOut(d *filter.Document) bool {
+	filters := q.filtering.Get().filters
+	return len(filters) > 0 && d.IsJSON() && !slices.ContainsFunc(filters, func(f *filter.Filter) bool { return f.Match(d) })
 }
 
 // ReceivesUnmodified reports whether the queue can store a topic's messages as they were published:

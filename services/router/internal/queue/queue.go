@@ -98,8 +98,9 @@ type telemetry struct {
 }
 
 type subscriber struct {
-	topic string
-	kind  scope.Kind
+	topic   string
+	kind    scope.Kind
+	absence Absence
 }
 
 // Topic returns the topic of a subscriber's queue, or "" for any other queue.

@@ -19,6 +19,8 @@ type Selector struct {
 	Jobs      *JobRouter
 	// Deliver sends e to c's worker. It may defer a message that is suspected of crashing workers.
 	Deliver func(e *broker.Entry, c *Consumer, m *broker.Message)
+	// Reject treats e as if c's worker had rejected it with the given error text.
+	Reject func(e *broker.Entry, c *Consumer, text string)
 
 	document filter.Document // reused to parse payloads
 	matches  matchSet        // reused by matchFilters
@@ -26,6 +28,13 @@ type Selector struct {
 
 func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 	c.servedAt = sel.Clock.Now
+	// A subscriber cannot refuse the publish, which the topic's other subscribers may be able to use.
+	if q := c.Source; e.Group == 0 && q.Policy.GroupField != "" && q.Topic() != "" {
+		if cause := groupFault(&q.Policy.QueueOptions, &sel.document, m.Body); cause != "" {
+			sel.Reject(e, c, cause+": correct it with `waybill dlq edit`, or discard it")
+			return
+		}
+	}
 	sel.Deliver(e, c, m)
 }
 
@@ -123,17 +132,27 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 	return true
 }
 
-// takeReadyFiltered delivers, sets aside or drops the first ready message, and reports whether it did.
+// takeReadyFiltered delivers, sets aside, drops or rejects the first ready message, and reports whether it did.
 func (sel *Selector) takeReadyFiltered(q *Queue) bool {
 	e := q.ready.Peek()
-	if e == nil || q.pickConsumer(e, sel.Clock.Now) == nil {
+	if e == nil {
+		return false
+	}
+	c := q.pickConsumer(e, sel.Clock.Now)
+	if c == nil {
 		return false
 	}
 	m := sel.Backlog.cachedMessage(q, e)
 	if m == nil {
 		return false
 	}
-	return sel.deliverToMatching(q, e, m, sel.matchFilters(q, sel.document.Input(m.Body)))
+	matches := sel.matchFilters(q, sel.document.Input(m.Body))
+	if matches.isEmpty() && sel.Queues.RegistryLoaded && !sel.document.IsJSON() {
+		sel.Backlog.popReady(q, e)
+		sel.Reject(e, c, errUnreadable)
+		return true
+	}
+	return sel.deliverToMatching(q, e, m, matches)
 }
 
 // deliverToMatching delivers e to a consumer whose filter matches it, sets it aside if those

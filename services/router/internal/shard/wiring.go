@@ -62,7 +62,7 @@ func (sh *shard) wireQueues() {
 	}
 	sh.selector = queue.Selector{
 		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Jobs: &sh.jobs, Deliver: sh.deliver,
+		Jobs: &sh.jobs, Deliver: sh.deliver, Reject: sh.tracker.Reject,
 	}
 }
 

@@ -70,7 +70,8 @@ func (ad *Admission) isRepeat(p *Publication) bool {
 
 func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 	var stored, cost wire.Usage
-	var copies int64 // to be stored in the ledger
+	var copies int64           // to be stored in the ledger
+	var offline []*queue.Queue // whose copies are not charged to the publisher
 	for _, q := range to {
 		if err := ad.checkQueueLimits(q, p.Size); err != nil {
 			return err
@@ -79,7 +80,13 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 		if publishStore(ad.Stores, q, p.Due) == ad.Stores.Builtin {
 			copies++
 			stored, cost = stored.Add(q.StoredUsage()), ledger.EstimateUsage(copies, p.Size)
+			if ad.chargesSubscriber(q) {
+				offline = append(offline, q)
+			}
 		}
+	}
+	if err := ad.checkSubscriberShares(p, offline, stored); err != nil {
+		return err
 	}
 	isTracked := copies == 0 && scope.ExecutionOf(p.Route.Queue) != ""
 	if isTracked { // the outbox holds its body only briefly
@@ -92,6 +99,7 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 	} else if ad.Limits.PerUser && p.Route.Queue != "" && ad.Ledger.Queue(p.Route.Queue) == nil {
 		cost.Memory = ledger.MemoryPerQueue // the shard keeps the counters of a remote queue
 	}
+	copies -= int64(len(offline))
 	share := ad.ShareOf(p.Message.Publisher, ledger.EstimateUsage(copies, copies*p.Size))
 	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost, share); err != nil {
 		return err

@@ -28,7 +28,7 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	counts, bytes := make(map[string]int64), make(map[string]int64)
 	total := s.OtherBytes
 	for _, p := range s.Input {
-		if err := cmp.Or(st.ApplyOnceField(p), st.checkFirst(p, st.Queues.GetOrTemporary(p.Route.Queue))); err != nil {
+		if err := cmp.Or(st.ApplyPayloadFields(p), st.checkFirst(p, st.Queues.GetOrTemporary(p.Route.Queue))); err != nil {
 			return 0, err
 		}
 		counts[p.Route.Queue]++

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -32,7 +33,7 @@ func (st *Stager) ApplyOnceField(p *Publication) error {
 // hasEmptyString reports whether payload is a JSON object whose field is "".
 func hasEmptyString(payload []byte, field string) bool {
 	var fields map[string]json.RawMessage
-	return json.Unmarshal(payload, &fields) == nil && string(fields[field]) == `""`
+	return json.Unmarshal(filter.TrimMark(payload), &fields) == nil && string(fields[field]) == `""`
 }
 
 // isSuppressed reports whether an earlier message has had p's once key.
@@ -55,7 +56,7 @@ func (st *Stager) SuppressFollowUp(p *Publication) bool {
 
 // checkOnce applies the once key of a publish. If that suppresses p, it arranges for the receipt and returns true.
 func (st *Stager) checkOnce(p *Publication) (isSuppressed bool, _ error) {
-	if err := st.ApplyOnceField(p); err != nil && !st.Admission.isRepeat(p) {
+	if err := st.ApplyPayloadFields(p); err != nil && !st.Admission.isRepeat(p) {
 		return false, err
 	}
 	if !st.isSuppressed(p) {

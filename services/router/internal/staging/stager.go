@@ -453,6 +453,7 @@ func (st *Stager) OnRejected(tag any, err error) {
 	}
 	st.addPending(p, -1)
 	if p.Route.Topic != "" {
+		err = namingOffline(err, p.targets)
 		st.Admission.retract(p, p.targets...)
 		st.finishTopicPublish(p)
 	} else {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -37,7 +38,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 		}
 	}
 	if err := st.Admission.admit(p, p.targets...); err != nil {
-		return err
+		return namingOffline(err, p.targets)
 	}
 	st.applyPriorityField(p, p.targets...)
 	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.segmentOf(p, p.targets...)
@@ -51,14 +52,14 @@ func (st *Stager) stageTopic(p *Publication) error {
 // resolveCopies selects the queues of t that receive p. For each, it returns a broker.Copy with the
 // queue's name and the message's group and due time there. It parses the payload at most once.
 func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
-	if !slices.ContainsFunc(t.Queues, func(q *queue.Queue) bool { return !q.ReceivesUnmodified() }) {
+	if !slices.ContainsFunc(t.Queues, func(q *queue.Queue) bool { return !q.ReceivesUnmodified() || st.Admission.chargesSubscriber(q) }) {
 		p.targets = t.Queues
 		return t.Copies
 	}
 	d := st.document.Input(p.Message.Body)
 	st.copies = st.copies[:0]
 	for i, q := range t.Queues {
-		if p.Due == 0 && st.Queues.RegistryLoaded && !q.IsRemote() && !q.MatchesAnyFilter(d) {
+		if p.Due == 0 && st.Queues.RegistryLoaded && !q.IsRemote() && q.FiltersOut(d) {
 			if p.filtered == nil {
 				p.targets = slices.Clone(t.Queues[:i])
 			}
@@ -68,7 +69,11 @@ func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 		if p.filtered != nil {
 			p.targets = append(p.targets, q)
 		}
-		st.copies = append(st.copies, q.NewCopy(d))
+		c := q.NewCopy(d)
+		if st.Admission.chargesSubscriber(q) {
+			c.Owner = message.PublisherHash(q.Absence().Account)
+		}
+		st.copies = append(st.copies, c)
 	}
 	if p.filtered == nil {
 		p.targets = t.Queues

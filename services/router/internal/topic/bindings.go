@@ -1,11 +1,12 @@
 // Package topic binds subscribers' queues to topics and unbinds them when their retention ends.
 //
-// An observer is a durable subscriber: its queue keeps receiving the topic for a retention period
-// after it disconnects. A listener is a non-durable subscriber: its queue is deleted when it
+// An observer is a durable subscriber: its queue keeps receiving the topic after it disconnects, for good if it has a
+// stable name and otherwise for a retention period. A listener is a non-durable subscriber: its queue is deleted when it
 // disconnects.
 package topic
 
 import (
+	"cmp"
 	"encoding/json"
 	"iter"
 	"log/slog"
@@ -37,6 +38,12 @@ type binding struct {
 	// MissedBefore is the number of missed messages (published after the retention had expired)
 	// that an earlier, deleted queue of the same name left in this queue's counter.
 	MissedBefore uint64 `json:"missed_before,omitempty"`
+	// Naming selects the default retention. If it is empty, the default is that of wire.NamingFunction.
+	Naming wire.Naming `json:"naming,omitempty"`
+	// User is the authenticated user of the latest consumer, if any.
+	User string `json:"user,omitempty"`
+	// Filters is empty unless the queue belongs to a consumer group.
+	Filters memberFilters `json:"filters,omitempty"`
 }
 
 // bindingKeyPrefix, followed by a queue name, is the ledger metadata key of a binding.
@@ -98,7 +105,11 @@ type Bindings struct {
 	// earliest end of their retention, in Unix nanoseconds.
 	retained   map[*queue.Queue]struct{}
 	nextExpiry int64
-	deleted    map[*queue.Queue]bool // by an operator
+	// incomplete holds the groups that have both consumers and offline filters. Their filters are checked for expiry at
+	// nextFilterCheck.
+	incomplete      map[*queue.Queue]struct{}
+	nextFilterCheck int64
+	deleted         map[*queue.Queue]bool // by an operator
 	// deleteScheduled holds the defunct queues and the earliest times of their deletion, which allow their
 	// last counts to be committed.
 	deleteScheduled map[*queue.Queue]int64
@@ -107,7 +118,7 @@ type Bindings struct {
 // Restore loads the bindings that previous owners of the shard persisted.
 func (b *Bindings) Restore() {
 	b.unconfirmed, b.openedAt = make(map[*queue.Queue]struct{}), b.Clock.Now
-	b.retained = make(map[*queue.Queue]struct{})
+	b.retained, b.incomplete = make(map[*queue.Queue]struct{}), make(map[*queue.Queue]struct{})
 	b.byQueue, b.byTopic = make(map[*queue.Queue]*binding), make(map[string]*Topic)
 	b.deleted, b.deleteScheduled = make(map[*queue.Queue]bool), make(map[*queue.Queue]int64)
 	b.missed = newMissedTracker(b.Log, func(name string, n uint64) { b.Ledger.Count(name, ledger.Missed, n) })
@@ -123,10 +134,11 @@ func (b *Bindings) Restore() {
 			continue
 		}
 		b.addToTopic(q)
+		b.reportAbsence(q)
 		switch {
 		case b.byQueue[q].DetachedAt.IsZero(), q.IsEphemeral():
 			b.unconfirmed[q] = struct{}{}
-		case b.retention(q) != protocol.RetentionForever:
+		case !b.byQueue[q].Until.IsZero() && q.Options.Retention != protocol.RetentionForever:
 			b.retain(q)
 		}
 	}
@@ -151,24 +163,35 @@ func (b *Bindings) OnConsumerAttached(q *queue.Queue) {
 	delete(b.retained, q)
 	missedBefore := b.missedBefore(q)
 	delete(b.deleted, q)
-	switch {
-	case b.byQueue[q] == nil || b.byQueue[q].Ended:
-		b.byQueue[q] = &binding{MissedBefore: missedBefore}
+	before := cmp.Or(b.byQueue[q], &binding{Ended: true})
+	x := &binding{MissedBefore: missedBefore, Filters: before.Filters}
+	if q.Kind() != scope.KindListener {
+		x.Naming, x.User = identify(q)
+	}
+	if !before.DetachedAt.IsZero() { // the other members get a whole retention period to return
+		x.Filters = x.Filters.offlineSince(b.now())
+	}
+	b.byQueue[q] = x
+	if before.Ended {
 		b.missed.remove(q.Topic(), q.Name)
 		b.addToTopic(q)
-	case !b.byQueue[q].DetachedAt.IsZero():
-		b.byQueue[q].DetachedAt, b.byQueue[q].Until = time.Time{}, time.Time{}
-	default:
-		return
 	}
-	b.persist(q)
+	if b.syncFilters(q) || before.Ended || !before.DetachedAt.IsZero() || x.Naming != before.Naming || x.User != before.User {
+		b.persist(q)
+	}
 }
 
 // OnConsumerDetached updates the binding of q if q has lost its last consumer. A listener's queue
 // is deleted. An observer's queue keeps receiving its topic for the current retention period,
 // unless its broker stores no messages.
 func (b *Bindings) OnConsumerDetached(q *queue.Queue) {
-	if b.byQueue[q] == nil || len(q.Consumers) > 0 {
+	if b.byQueue[q] == nil {
+		return
+	}
+	if b.syncFilters(q) {
+		b.persist(q)
+	}
+	if len(q.Consumers) > 0 {
 		return
 	}
 	delete(b.unconfirmed, q)
@@ -219,6 +242,7 @@ func (b *Bindings) unbind(q *queue.Queue) {
 	}
 	b.missed.remove(q.Topic(), q.Name)
 	delete(b.byQueue, q)
+	q.SetAbsence(queue.Absence{})
 	b.Stores.Unbind(q.Name, q.Topic())
 	b.persist(q)
 }
@@ -251,6 +275,7 @@ func (b *Bindings) bindRemote(q *queue.Queue) {
 func (b *Bindings) Tick() {
 	b.expireUnconfirmed()
 	b.expireRetentions()
+	b.expireFilters()
 	b.Waiters.notifyWaiters() // a broker may have become unavailable
 	maps.DeleteFunc(b.deleteScheduled, b.tryDeleteQueue)
 	b.missed.tick(b.Clock.Now)
@@ -284,6 +309,9 @@ func (b *Bindings) NextDeadline() int64 {
 		}
 		next = min(next, b.Clock.Now+wait)
 	}
+	if len(b.incomplete) > 0 {
+		next = min(next, b.nextFilterCheck)
+	}
 	if len(b.Waiters.waiting) > 0 && len(b.Waiters.pendingBinds) > 0 {
 		next = min(next, b.Clock.Now+int64(time.Second))
 	}
@@ -299,7 +327,10 @@ func (b *Bindings) Describe(q *queue.Queue, info *wire.QueueInfo) {
 	if x := b.byQueue[q]; x != nil {
 		info.DetachedAt, info.Receiving = x.DetachedAt, !x.Ended
 		if q.Kind() != scope.KindListener {
-			info.Retention, info.RetentionDefault = b.retention(q), q.Options.Retention == ""
+			info.Retention, info.RetentionDefault = b.retention(q), q.Options.Retention == "" && (q.IsEphemeral() || !b.isKeptByName(q))
+		}
+		if len(q.Consumers) > 0 {
+			info.OfflineFilters = x.Filters.offline()
 		}
 		if info.Receiving {
 			info.RetainedUntil = x.Until

@@ -36,7 +36,7 @@ func (r registry) LastReset() int64        { return r.reconnected }
 
 func TestBindings_ObserverReceivesUntilRetentionEnds(t *testing.T) {
 	f := shardtest.New(t)
-	b, sub := newBindings(f), wire.Subscription{Queue: observer}
+	b, sub := newBindings(f), wire.Subscription{Queue: observer, Naming: wire.NamingFunction}
 	f.Consumers.Sync(f.Subscribe("w", sub), "", nil)
 	f.Advance(f.Settings.SubscriberRetention() - 1)
 	b.Tick()
@@ -133,7 +133,7 @@ func TestOrphans_DiscardNewAndDeadLetterRedrivenMessages(t *testing.T) {
 func TestBindings_ObserverGetsGracePeriodAfterNATSOutage(t *testing.T) {
 	f := shardtest.New(t)
 	b := newBindings(f)
-	f.Consumers.Sync(f.Subscribe("w", wire.Subscription{Queue: observer}), "", nil)
+	f.Consumers.Sync(f.Subscribe("w", wire.Subscription{Queue: observer, Naming: wire.NamingFunction}), "", nil)
 	f.Advance(f.Settings.SubscriberRetention()) // the retention expires during the outage
 	b.Presence = registry{reconnected: f.Clock.Now}
 	f.Advance(f.Settings.ObserverGrace() - 1)

@@ -1,6 +1,7 @@
 """The encoding of the arguments and results of an application's handlers."""
 
 import base64
+import codecs
 import copy
 import inspect
 import json
@@ -60,7 +61,7 @@ class JSONCodec:
 
     def decode(self, data: bytes, annotation: Any) -> Any:
         """Return the value in a JSON text. Raises ValueError with the paths of the fields that do not fit."""
-        return self._converter(annotation).decode(data)
+        return self._converter(annotation).decode(data.removeprefix(codecs.BOM_UTF8))
 
     def _for_handles(self) -> Self:
         """Return a copy that ignores unknown fields. Unlike a worker, a caller cannot hand a value back."""
@@ -85,6 +86,7 @@ def encode_exactly(codec: Codec, value: Any, annotation: Any) -> bytes:
 
 def decode_json_arguments(codec: Codec, data: bytes, annotation: Any) -> Any:
     """Decode arguments with the default codec. Raises `Reject` if no version of the handler could decode them."""
+    data = data.removeprefix(codecs.BOM_UTF8)
     try:
         return codec.decode(data, annotation)
     except Exception:

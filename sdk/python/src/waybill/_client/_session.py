@@ -194,7 +194,9 @@ class Session:
     async def _register(self, timeout: float | None = None, repeats: bool = True) -> None:
         """Send the complete registration and apply the reply. The caller must hold the registration lock."""
         self._revision += 1
-        subscriptions = {ref: c for c, ref in self._consumers.items() if not isinstance(c, Function)}
+        subscriptions = {
+            ref + c.spec.get("ref", ""): c for c, ref in self._consumers.items() if not isinstance(c, Function)
+        }
         functions = {c.key: c for c in self._consumers if isinstance(c, Function) and not c.stopping}
         request: dict[str, Any] = {
             **self._identity,

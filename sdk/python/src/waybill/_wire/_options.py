@@ -121,8 +121,8 @@ class QueueOptions(JobQueueOptions, _RouteOptions, total=False):
     once_field: str
     """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it."""
     retention: Duration | Literal["forever"]
-    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
-    the broker, and is 30 on builtin."""
+    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default is
+    `"forever"` with an `observer_id` or a `consumer_group`, and otherwise 30."""
 
 
 class _SubscriptionOptions(TypedDict, total=False):
@@ -273,8 +273,10 @@ def subscription_spec(kind: str, options: Mapping[str, object], **source: object
     """Return a subscription's entry in a registration. `source` has the fields that name its queue or topic."""
     check_known(kind, options, _OPTIONS_OF_KIND[kind])
     spec = {"kind": kind, **source, **_encode(options)}
-    if kind == "observe" and "group" not in spec:
-        spec.setdefault("observer_id", str(uuid.uuid4()))
+    if "observer_id" in spec:
+        spec["ref"] = ":stable"  # ends the subscription's ref; otherwise the mesh would let a UUID expire
+    elif kind == "observe" and "group" not in spec:
+        spec["observer_id"] = str(uuid.uuid4())
     return spec
 
 

@@ -32,6 +32,9 @@ func (in *Inspector) Totals() shardhost.Totals {
 		var held wire.Usage
 		for _, q := range topic.Queues {
 			held = held.Add(q.StoredUsage()).Add(in.Limits.Tracker.Reported(q.Name))
+			if q.IsAwaitingSubscriber() {
+				t.Offline = max(t.Offline, time.Unix(0, in.Clock.Wall).Sub(q.Absence().Since))
+			}
 		}
 		t.AddBacklog(held)
 	}

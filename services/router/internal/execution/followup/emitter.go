@@ -172,7 +172,7 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 			err = a.CheckFollowUp(p.Route.Queue)
 		}
 		if err == nil && !isHeld(p) {
-			err = em.Stager.ApplyOnceField(p)
+			err = em.Stager.ApplyPayloadFields(p)
 		}
 		if em.Stager.SuppressFollowUp(p) {
 			continue
