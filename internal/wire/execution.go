@@ -175,7 +175,7 @@ type ExecutionRecord struct {
 	// ResumableMs is how long a failure can be resumed, or 0 for the default. Expired is when that has ceased.
 	ResumableMs int64 `json:"resumable_ms,omitempty"`
 	Expired     int64 `json:"expired,omitempty"`
-	// KeepsDeadLetters means that dead letters which were not skipped have outlived the execution.
+	// KeepsDeadLetters means that dead letters outlive the execution's summary, because it has expired or missed its deadline.
 	KeepsDeadLetters bool `json:"keeps_dead_letters,omitempty"`
 	// ItemCounts and Failures are part of the summary. ItemCounts is like Summary, for the failed and skipped counts.
 	ItemCounts map[string][2]int64   `json:"item_counts,omitempty"`

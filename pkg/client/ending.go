@@ -19,7 +19,8 @@ type Ending struct {
 	// succeeded or were skipped, and reads their results with Delivery.Results. Its result is that of the execution.
 	Final *Message
 	// OnEnd is a message to a Job, whose named queue must be defined. The mesh stores it each time the execution succeeds,
-	// fails or is cancelled. Its Data must be empty, because its payload is a RunEnd.
+	// fails or is cancelled, and holds it until the execution's handlers have returned, timed out or been lost. Its Data
+	// must be empty, because its payload is a RunEnd.
 	OnEnd *Message
 }
 

@@ -116,7 +116,7 @@ type ExecutionStatus struct {
 	KeptUntil time.Time `json:"kept_until,omitzero"`
 
 	// ResumableUntil is when a failed execution loses its results and waiting messages. Until then, a redrive or a skip
-	// resumes it. It is zero if the execution cannot be resumed.
+	// resumes it. It keeps moving while the execution waits for a signal, and is zero if the execution cannot be resumed.
 	ResumableUntil time.Time `json:"resumable_until,omitzero"`
 
 	// WaitsFor lists what delays an execution that has not ended, apart from its handlers and retries.

@@ -49,6 +49,7 @@ const (
 	RecordSignal                          // Value is the hash of a signal's value; 0.4.0 also wrote 0, for a timeout
 	RecordWait                            // the member of a join that waits for a signal
 	RecordValue                           // the value of a signal that no wait has taken
+	RecordEndJob                          // an on_end job that waits for the handlers of the execution; see format.HeldEndings
 )
 
 const (
@@ -73,7 +74,7 @@ func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	switch k {
 	case RecordAbsence, RecordFailure, RecordSkip:
 		usage.Memory = memoryPerItem
-	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers, RecordReserved, RecordSignal, RecordWait:
+	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers, RecordReserved, RecordSignal, RecordWait, RecordEndJob:
 		// These also pay for their owner's state.
 	default:
 		usage.Memory = memoryPerRecord

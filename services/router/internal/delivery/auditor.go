@@ -53,6 +53,7 @@ type Auditor struct {
 	Consumers *queue.Consumers
 	Tracker   *Tracker
 	Outcomes  *Outcomes
+	Census    *Census
 	Conn      shardenv.Conn
 	Workers   Workers
 	// Request asks a worker for its report without waiting for the reply. The reply must be passed
@@ -102,6 +103,9 @@ func (au *Auditor) Tick() {
 	au.pollOldDeliveries()
 	au.pollOverdue()
 	au.pollReconnected()
+	for w := range au.Tracker.Strays.poll(au.Workers, au.Clock.Now) {
+		au.requestReport(w)
+	}
 }
 
 // pollOldDeliveries requests reports from the workers with long-running deliveries: when a delivery
@@ -154,9 +158,9 @@ func (au *Auditor) pollOverdue() {
 
 // NextDeadline returns when Tick must run next.
 func (au *Auditor) NextDeadline() int64 {
-	next := clock.Never
+	next := au.Tracker.Strays.alarms.Next()
 	if au.Tracker.InFlightCount() > 0 {
-		next = au.nextAudit
+		next = min(next, au.nextAudit)
 	}
 	if len(au.Tracker.overdue) > 0 {
 		next = min(next, au.Tracker.nextOverduePoll)
@@ -195,13 +199,16 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 		// The next report repeats the request if it is lost.
 		_ = shardenv.PublishJSON(au.Conn, clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
 	}
+	running := make(map[Token]bool, len(inFlight.Running))
 	for _, text := range inFlight.Running {
 		if t, ok := au.Tracker.signer.Verify(text); ok {
-			reported[t] = true
+			reported[t], running[t] = true, true
 			au.resumeDelivery(w, t)
 			au.trackRival(w, t)
 		}
 	}
+	au.Tracker.Strays.applyReport(w, running, requested, au.Clock.Now)
+	au.Census.applyReport(w, running)
 	au.requeueUnreported(w, requested, reported)
 	return w
 }
@@ -217,6 +224,7 @@ func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.Comp
 		}
 		reported[t] = true
 		au.Tracker.finishPlaceholder(t)
+		au.Tracker.Strays.end(t)
 		switch {
 		case !au.awaitsOutcome(t):
 		case f.FollowUps:

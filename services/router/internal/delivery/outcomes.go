@@ -126,6 +126,7 @@ func (oc *Outcomes) applyResult(t Token, result deliveryResult) {
 	if oc.applySignal(t, result.outcome, result.errorText) {
 		return
 	}
+	oc.Tracker.Strays.end(t)
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || messageHash(e) != t.Message {
 		oc.Tracker.finishPlaceholder(t)
@@ -156,6 +157,9 @@ func (oc *Outcomes) applyResult(t Token, result deliveryResult) {
 		// The sender's restrictions are unknown. A registered worker is asked to resend it; see Auditor.awaitResend.
 		oc.countSuperseded(e)
 	case result.outcome == protocol.Acknowledged && (isCurrent(t, e) || oc.acceptsLateAck(e)):
+		if inFlight && t != d.token {
+			oc.Tracker.watch(d)
+		}
 		oc.acknowledge(e, result)
 	case !isCurrent(t, e):
 		oc.countSuperseded(e)
@@ -183,6 +187,7 @@ func (oc *Outcomes) applySignal(t Token, value protocol.Outcome, errorText strin
 			d.hasStarted = true
 		}
 	case protocol.SignalOverdue:
+		oc.Tracker.Strays.end(t)
 		for _, d := range oc.runningDeliveries(t) {
 			oc.Tracker.timeOut(d, errorText)
 		}

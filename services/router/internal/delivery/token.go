@@ -20,8 +20,8 @@ type Token struct {
 	// Redelivery counts the lost workers, incomplete outcomes and snoozes of the message. Without it, a worker
 	// would treat a redelivery as a duplicate of one that it has finished.
 	Redelivery uint16
-	// Worker is the workerHash. It distinguishes the deliveries of a message that was requeued, which the
-	// log does not record.
+	// Worker is the workerHash, XORed with the executionHash. It distinguishes the deliveries of a message that was
+	// requeued, which the log does not record. It also identifies the execution of a handler that a worker reports.
 	Worker uint32
 	// Requeues counts how often that worker has requeued the message, and how often any has refused it, so that the worker
 	// does not take the next delivery for a duplicate. The count is lost in a failover, and the next owner accepts any value.
@@ -35,6 +35,14 @@ func messageHash(e *ledger.Entry) uint64 {
 
 // workerHash identifies the worker with the given id.
 func workerHash(id string) uint32 { return uint32(xxhash.Sum64String(id)) }
+
+// executionHash identifies the execution with the given id. It is 0 only for the empty id of jobs and topics.
+func executionHash(id string) uint32 {
+	if id == "" {
+		return 0
+	}
+	return max(1, uint32(xxhash.Sum64String(id)))
+}
 
 const (
 	tokenBodySize = 8 + 4 + 4 + 2 + 8 + 4 + 2

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -39,6 +40,7 @@ type Tracker struct {
 	Quarantine *Quarantine
 	// OnFailed receives each delivery that ends without an acknowledgement.
 	OnFailed func(d *Delivery)
+	Strays   Strays
 
 	signer    tokenSigner
 	deadlines map[int64]*deadlineList // running deliveries by timeout
@@ -46,7 +48,7 @@ type Tracker struct {
 	overdue         []*Delivery
 	nextOverduePoll int64
 	stallDetector   stallDetector
-	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and workerHash
+	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and Token.Worker
 	holds           holdTable
 	losses          uncountedLosses
 	freeDeliveries  freeList[Delivery]
@@ -69,7 +71,7 @@ func (tr *Tracker) Open(secret [16]byte) {
 // start records a delivery of e to c and starts its timeout.
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
-	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, workerHash(c.Worker.ID))
+	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, workerHash(c.Worker.ID)^executionHash(scope.ExecutionOf(q.Name)))
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all + q.Refusals().CountOf(e)
 	d.isPrefetched, d.exceedsWorker = c.Occupy(e), c.Worker.IsFull()
 	c.Worker.InFlight.Add(1)
@@ -108,7 +110,7 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 	tr.unrecorded.Add(1)
 }
 
-// tokenFor returns the token of a delivery of e to the worker with the given workerHash.
+// tokenFor returns the token of a delivery of e with the given Token.Worker.
 func tokenFor(e *broker.Entry, worker uint32) Token {
 	return Token{
 		Key: e.Key, Message: messageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
@@ -264,6 +266,7 @@ func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 	case inFlight && d.stage != stageRunning:
 		return false
 	case inFlight:
+		tr.watch(d)
 		tr.releaseCapacity(d)
 		tr.Free(e)
 	default:
@@ -285,6 +288,7 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 		tr.Backlog.Unlink(e)
 		tr.Queues.Of(e).MarkFinished(e)
 	case d.stage == stageRunning:
+		tr.watch(d)
 		tr.releaseCapacity(d)
 		q := d.Queue
 		tr.Free(e)

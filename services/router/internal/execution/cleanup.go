@@ -36,8 +36,11 @@ func (t *Table) deleteRemoteQueues(r *run) {
 // keepsDeadLetters reports whether a queue of r must stay on its broker for its dead letters. Skipped ones stay for r's
 // retention, and others until they are discarded.
 func (t *Table) keepsDeadLetters(r *run, name string) bool {
+	if r.purging {
+		return r.sparesDeadLetters() && t.mayHaveDeadLetters(r, name) && t.Stores.IsOnRemote(name)
+	}
 	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.keepsSkips(r)
-	return !r.purging && (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
+	return (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
 }
 
 // deleteEmptied deletes the queues that r has kept for dead letters, if their brokers have none.
@@ -157,9 +160,14 @@ func (t *Table) release(r *run) {
 
 // isClean reports whether cleanUp has nothing left to delete.
 func (t *Table) isClean(r *run) bool {
-	return !t.hasHoldings(r) && !t.hasWorkingRecords(r) && !slices.ContainsFunc(r.queues, func(name string) bool {
+	return !t.hasPendingDeletion(r) && !slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsDeadLetters(r, name) })
+}
+
+// hasPendingDeletion is the opposite of isClean, but ignores the queues that stay for their dead letters.
+func (t *Table) hasPendingDeletion(r *run) bool {
+	return t.hasHoldings(r) || t.hasWorkingRecords(r) || slices.ContainsFunc(r.queues, func(name string) bool {
 		q := t.Queues.Lookup(name)
-		return q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != ""
+		return (q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != "") && !t.keepsDeadLetters(r, name)
 	})
 }
 
@@ -170,12 +178,13 @@ func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.summaries.has
 func (t *Table) forgetHoldings(r *run) {
 	purgesSkips := t.summaries.hasExpiredSkips(r)
 	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging || purgesSkips, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
-	if q.Purge {
+	sparesDeadLetters := r.sparesDeadLetters()
+	if q.Purge && !sparesDeadLetters {
 		q.Run = r.Started
 	}
 	state, isDeleted := r.State, false
 	t.query(r, func(ctx context.Context) {
-		delayed, dead, err := t.Services.holdings(ctx, q)
+		delayed, dead, err := t.Services.holdings(ctx, q, sparesDeadLetters)
 		isDeleted = err == nil && len(delayed.Routes)+len(dead.Routes) == 0
 	}, func() {
 		if !isDeleted || r.State != state { // a cancellation since the request must still purge the dead letters
@@ -205,7 +214,7 @@ func (t *Table) OnEmptied(queueName string) {
 func (t *Table) forgetLeftovers(r *run) {
 	q := wire.HoldingsRequest{Execution: r.id, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
 	var err error
-	t.query(r, func(ctx context.Context) { _, _, err = t.Services.holdings(ctx, q) }, func() {
+	t.query(r, func(ctx context.Context) { _, _, err = t.Services.holdings(ctx, q, false) }, func() {
 		r.hasLeftovers = err != nil || r.isDue // another hint may have arrived
 		t.checkLater(r, hintInterval)
 	})
@@ -231,6 +240,6 @@ func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
-	r.pipeline, r.isDrained = nil, false
+	r.pipeline, r.isDrained, r.isLocal = nil, false, false
 	t.put(r)
 }

@@ -146,15 +146,24 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 
 // isResumable reports whether r, which has ended, must keep its queues for a redrive or a skip.
 func (t *Table) isResumable(r *run, c *snapshot) bool {
-	return r.State == protocol.ExecutionFailed && t.resumeWindow(r) > 0 && (c.hasRedrivable() || !r.Abandoned)
+	return r.State == protocol.ExecutionFailed && (t.resumeWindow(r) > 0 || c.waits > 0) && (c.hasRedrivable() || !r.Abandoned)
 }
 
-// resumeWindow returns the time for which r, which has failed, can still be resumed.
+// resumeWindow returns the time for which r, which has failed, can still be resumed without a wait for a signal.
 func (t *Table) resumeWindow(r *run) time.Duration {
-	return time.Duration(r.resumableUntil()-t.nowMs()) * time.Millisecond
+	return time.Duration(r.Ended+r.resumableMs()-t.nowMs()) * time.Millisecond
 }
 
-func (r *run) resumableUntil() int64 { return r.Ended + cmp.Or(r.ResumableMs, defaultResumableMs) }
+func (r *run) resumableMs() int64 { return cmp.Or(r.ResumableMs, defaultResumableMs) }
+
+// resumableUntil returns the earliest time at which r, which has failed, can expire. The end of a wait for a signal
+// resumes it, so the whole period is still ahead while it has one.
+func (t *Table) resumableUntil(r *run) int64 {
+	if t.waitsForSignals(r) > 0 {
+		return t.nowMs() + r.resumableMs()
+	}
+	return r.Ended + r.resumableMs()
+}
 
 // hasRedrivable reports whether the execution may have a dead letter that is not skipped.
 func (c *snapshot) hasRedrivable() bool {

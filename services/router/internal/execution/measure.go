@@ -102,7 +102,10 @@ func (t *Table) usageOf(r *run) wire.Usage {
 // waitsOf returns protocol.ExecutionStatus.WaitsFor, and reports whether r has work that waits for nothing but a free handler.
 func (t *Table) waitsOf(r *run) (reasons []protocol.WaitReason, isMoving bool) {
 	if r.State.HasEnded() {
-		return nil, false
+		if t.waitsForSignals(r) > 0 {
+			reasons = append(reasons, protocol.WaitSignal)
+		}
+		return reasons, false
 	}
 	isMoving = t.Joins.IsReleasing(r.id)
 	for _, name := range r.queues {

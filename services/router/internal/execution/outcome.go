@@ -38,6 +38,8 @@ func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cau
 	r.Reason, r.Cause = reason, cause
 	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
 	r.Final, r.Elsewhere = nil, r.Elsewhere || r.KeepsDeadLetters
+	r.KeepsDeadLetters = reason == protocol.EndDeadline && slices.ContainsFunc(r.queues, func(name string) bool { return t.mayHaveDeadLetters(r, name) })
+	t.halt(r)
 	t.summaries.update(r, t.Clock)
 	t.Ledger.Atomically(outcomeSize, func() {
 		t.reportOutcome(r, reason, cause)
@@ -68,7 +70,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	case !c.isIdle():
 	case c.isTracked:
 		t.concludeTracked(r, c)
-	case r.State == protocol.ExecutionCancelled && c.purge && total.Dead == 0:
+	case r.State == protocol.ExecutionCancelled && c.purge && (total.Dead == 0 || r.sparesDeadLetters()):
 		t.end(r, c, protocol.ExecutionCancelled)
 	}
 }
@@ -121,7 +123,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	}
 	r.summarizeItems(c)
 	r.UntakenSignals, _ = t.Signals.Untaken(r.id)
-	r.KeepsDeadLetters = c.isTracked && c.hasRedrivable()
+	r.KeepsDeadLetters = r.sparesDeadLetters() || c.isTracked && c.hasRedrivable()
 	if c.isTracked && c.total().Skipped > 0 && !r.KeepsDeadLetters {
 		r.SkippedUsage = ledger.EstimateUsage(c.total().Dead, c.deadBytes)
 	}
@@ -157,16 +159,16 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	}
 	r.explainFailure(&s)
 	if r.State == protocol.ExecutionFailed && r.Summary == nil {
-		s.ResumableUntil = timeOf(r.resumableUntil())
+		s.ResumableUntil = timeOf(t.resumableUntil(r))
 	}
 	for i := range s.Routes {
 		route := &s.Routes[i]
 		route.Next, route.Members = pairedWith(r.Edges, route.Route), pairedWith(r.Members, route.Route)
 	}
 	if r.State == protocol.ExecutionCancelled {
-		s.Finished, s.DeletionPending = true, r.Summary == nil || !t.isClean(r)
+		s.Finished, s.DeletionPending = true, r.Summary == nil || t.hasPendingDeletion(r)
 		for _, name := range r.queues {
-			if broker := t.brokerOf(name); broker != "" && s.PartialReason == "" {
+			if broker := t.brokerOf(name); broker != "" && s.PartialReason == "" && !t.keepsDeadLetters(r, name) {
 				s.PartialReason = "broker " + broker + " has not confirmed the deletion of " + name
 			}
 		}
@@ -174,6 +176,9 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	s.Finished = s.Finished || r.isOutOfQuota() // its retries may still be returning
 	if s.PartialReason != "" {
 		s.Warnings = slices.Insert(s.Warnings, 0, s.PartialReason)
+	}
+	if t.EndJobs.IsHolding(r.id) {
+		s.Warnings = append(s.Warnings, "its on_end job is held until its handlers have returned or reached their timeout")
 	}
 	return s
 }

@@ -95,7 +95,7 @@ func (t *Table) expire(s *summary) {
 	if r == nil { // it was released, so its record has nothing that isClean needs, and decoding that is slow
 		r = &run{id: id, Application: s.key.group.application}
 	}
-	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
+	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id) {
 		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s.key})
 		t.touch(t.activate(t.lookup(id)))
 		return

@@ -58,10 +58,10 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 		}
 	}
 	q := wire.HoldingsRequest{Execution: c.id, Run: c.run, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
-	delayed, dead, err := s.holdings(ctx, q)
+	delayed, dead, err := s.holdings(ctx, q, c.sparesDeadLetters)
 	mayEnd := c.absent > 0 || c.state == protocol.ExecutionRunning || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
 	if q.Confirm = cmp.Or(brokerErr, err) == nil && mayEnd && c.isIdle() && !hasStored(delayed); q.Confirm {
-		delayed, dead, err = s.holdings(ctx, q)
+		delayed, dead, err = s.holdings(ctx, q, c.sparesDeadLetters)
 	}
 	c.isConfirmed, c.isBrokerDown = q.Confirm, brokerErr != nil
 	c.addHoldings(delayed, dead)
@@ -116,13 +116,15 @@ func (r *routeSnapshot) addDepths(ctx context.Context) error {
 	return nil
 }
 
-// holdings sends q to the retry shard and the DLQ shard.
-func (s Services) holdings(ctx context.Context, q wire.HoldingsRequest) (delayed, dead wire.HoldingsReply, err error) {
+// holdings sends q to the retry shard and the DLQ shard. With sparesDeadLetters, q.Purge applies only to the former.
+func (s Services) holdings(ctx context.Context, q wire.HoldingsRequest, sparesDeadLetters bool) (delayed, dead wire.HoldingsReply, err error) {
 	retry, dlq := s.Targets.Of(s.ShardName)
 	if retry == "" {
 		return delayed, dead, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet")
 	}
 	replies, err := mesh.FanOut([]string{retry, dlq}, func(shard string) (wire.HoldingsReply, error) {
+		q := q
+		q.Purge = q.Purge && (shard == retry || !sparesDeadLetters)
 		reply, err := mesh.Query[wire.HoldingsReply](ctx, s.Conn, wire.OwnerSubject(shard, wire.VerbHoldings), q)
 		if err != nil {
 			err = protocol.Errorf(protocol.CodeUnavailable, "shard %s of the %s service is unavailable: %s", shard, shardmap.ServiceOf(shard), protocol.AsError(err).Message)

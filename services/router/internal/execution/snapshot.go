@@ -32,18 +32,19 @@ type snapshot struct {
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
 
-	run            int64 // see wire.HoldingsRequest
-	isTracked      bool  // see Table.isTracked
-	isConfirmed    bool  // see wire.HoldingsRequest.Confirm
-	isRedriving    bool  // see wire.HoldingsReply
-	isBrokerDown   bool
-	absent         int64 // items that the retry service should have
-	scheduled      int64 // the part of absent that has had no attempt
-	waits          int64 // messages that are held until a signal
-	onBrokers      int64 // pending items of remote brokers
-	hasLostForeign bool  // an operator has accepted the loss of messages without records
-	deadBytes      int64 // of the dead letters in the DLQ shard
-	failures       []protocol.FailedItem
+	run               int64 // see wire.HoldingsRequest
+	isTracked         bool  // see Table.isTracked
+	isConfirmed       bool  // see wire.HoldingsRequest.Confirm
+	isRedriving       bool  // see wire.HoldingsReply
+	isBrokerDown      bool
+	sparesDeadLetters bool  // see run.sparesDeadLetters
+	absent            int64 // items that the retry service should have
+	scheduled         int64 // the part of absent that has had no attempt
+	waits             int64 // messages that are held until a signal
+	onBrokers         int64 // pending items of remote brokers
+	hasLostForeign    bool  // an operator has accepted the loss of messages without records
+	deadBytes         int64 // of the dead letters in the DLQ shard
+	failures          []protocol.FailedItem
 }
 
 // routeSnapshot counts the messages of one queue.
@@ -117,8 +118,11 @@ func (c *snapshot) hasNewWork() bool {
 	return n > 0 && c.doubt == ""
 }
 
-// isIdle reports whether the execution certainly has only failed items and messages that wait for them.
-func (c *snapshot) isIdle() bool { return c.isQuiet() && c.active()+c.waits == 0 }
+// isIdle reports whether the execution certainly has only failed items and messages that wait for them. Once it is
+// closed and has a failed item, messages may also wait for signals.
+func (c *snapshot) isIdle() bool {
+	return c.isQuiet() && c.active() == 0 && (c.waits == 0 || c.state != protocol.ExecutionOpen && c.total().Failed > 0)
+}
 
 // isQuiet is like isIdle, but also permits scheduled messages and awaited signals.
 func (c *snapshot) isQuiet() bool { return !c.isStale && c.doubt == "" && c.active() <= c.scheduled }
@@ -153,18 +157,15 @@ func (t *Table) count(r *run) *snapshot {
 		return c
 	}
 	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
-	c.isTracked = t.isTracked(r)
+	c.isTracked, c.sparesDeadLetters, c.waits = t.isTracked(r), r.sparesDeadLetters(), t.waitsForSignals(r)
 	for _, name := range r.queues {
 		t.countQueue(r, c, name)
-		if t.needsDepths(r) {
+		if t.needsDepths(r) && !t.keepsDeadLetters(r, name) { // cleanUp drains such a queue, which can take long
 			t.addBrokers(r, c, name)
 		}
 	}
 	for route, n := range t.Joins.Held(r.id) {
 		c.route(route).Held = n
-	}
-	if c.isTracked && !r.Abandoned && !r.isOutOfQuota() {
-		c.waits = t.Signals.Waits(r.id)
 	}
 	c.isStale = t.Joins.IsReleasing(r.id)
 	t.countItems(r, c)

@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/endjob"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
@@ -47,6 +48,7 @@ type Table struct {
 	Joins    *join.Table
 	Items    *item.Table
 	Signals  *signal.Table
+	EndJobs  *endjob.Table
 	Room     *room.Scheduler
 	Shard    Shard
 	Lease    shardenv.Lease
@@ -77,8 +79,8 @@ type Shard interface {
 	QueueControl
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
-	// StoreJob stages m in the ledger, for a named queue of any shard.
-	StoreJob(queueName string, m *message.Message) error
+	// WatchHandlers makes the on_end jobs of an execution wait for the handlers that it is running now.
+	WatchHandlers(execution string)
 	// Cancel discards a message of a cancelled execution, if it can be discarded now.
 	Cancel(e *broker.Entry, actor string)
 	// CancelAbsent stages the result "cancelled" for a batch of the messages that the retry service has discarded with
@@ -122,6 +124,7 @@ type run struct {
 
 	purging     bool // its cancellation is committed
 	isResumed   bool // it is running again after a failure
+	isLocal     bool // it has started under the shard's current owner
 	cancelledBy string
 	unpurged    []purgeCursor // see Table.purge
 	skips       int           // requests in progress
@@ -156,7 +159,9 @@ func (t *Table) Open() {
 			t.Start(r.queues[0])
 		}
 		t.restoreTrimmed(r)
+		r.isLocal = false
 	}
+	t.Ledger.Observe(waitObserver{t})
 	t.auditItems()
 	t.abandonDamagedJoins()
 }
@@ -241,7 +246,7 @@ func (t *Table) updateQueue(r *run, name string) {
 // resume whenever they rise.
 func (r *run) halt() queue.Halt {
 	switch {
-	case r.discardsMessages(), r.isOutOfQuota():
+	case r.State == protocol.ExecutionCancelled, r.discardsMessages(), r.isOutOfQuota():
 		return queue.HaltAll
 	case r.State == protocol.ExecutionFailed:
 		return queue.HaltFeeders
@@ -250,7 +255,7 @@ func (r *run) halt() queue.Halt {
 	}
 }
 
-// halt stops the queues of r, which has just failed, without waiting for the commit.
+// halt stops the queues of r, which has just failed or been cancelled, without waiting for the commit.
 func (t *Table) halt(r *run) {
 	for _, name := range r.queues {
 		if q := t.Queues.Lookup(name); q != nil {
@@ -307,6 +312,7 @@ func (t *Table) open(r *run, application string) {
 	if r.State == "" {
 		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), application
 		r.TakesSignals = t.Ledger.Require(format.SignalQueues) == nil
+		r.isLocal = true
 	}
 }
 

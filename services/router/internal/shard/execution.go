@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -49,7 +47,7 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
+		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, EndJobs: &sh.endJobs, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users, History: &sh.env.RouteHistory,
@@ -160,14 +158,7 @@ func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
 
 func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(name) }
 
-func (sh executionShard) StoreJob(name string, m *message.Message) error {
-	named, _ := scope.NamedQueue(name)
-	meta := message.Meta{Queue: name, Attempt: 1}
-	if d, err := sh.env.Definitions.Get(named); err == nil && d.DelayMs.Value > 0 {
-		meta.Due = sh.clock.Wall + d.DelayMs.Value*int64(time.Millisecond)
-	}
-	return sh.ledger.Accept(m, []message.Meta{meta}, nil, nil)
-}
+func (sh executionShard) WatchHandlers(id string) { sh.tracker.Watch(id) }
 
 // Cancel also signals a running handler. A message whose retry decision or follow-ups are pending is discarded by
 // the component that holds it.

@@ -16,7 +16,7 @@ func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpoo
 	for i := range all {
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
-		if run := sh.executions.RunOf(rq.QueueName); run.HasSummary || sh.items.Counts(rq.QueueName).Skipped > 0 {
+		if run := sh.executions.RunOf(rq.QueueName); run.HasSummary || sh.executions.IsPurged(rq.QueueName) || sh.items.Counts(rq.QueueName).Skipped > 0 {
 			rq.SkippingRun = run.Started
 		}
 		if q != nil && q.Policy.FIFO {

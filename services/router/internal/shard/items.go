@@ -106,7 +106,7 @@ func (o *Handle) SkippedItems(ctx context.Context, queueName string, items []sha
 	return queryShard(ctx, o, func(sh *shard) (skipped []protocol.MessageID) {
 		run := sh.executions.RunOf(queueName)
 		for _, ref := range items {
-			if run.HasOutlived(ref.Run) || sh.items.HasSkipRecord(queueName, ref.ID) {
+			if sh.executions.IsPurged(queueName) || run.HasOutlived(ref.Run) || sh.items.HasSkipRecord(queueName, ref.ID) {
 				skipped = append(skipped, ref.ID)
 			}
 		}

@@ -19,6 +19,7 @@ func (sh *shard) wireJoins() {
 func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
 	sh.signals.Committed(c)
+	sh.endJobs.Committed(c)
 	sh.room.Committed(c)
 	sh.onceKeys.Committed(c)
 	sh.items.Committed(c)

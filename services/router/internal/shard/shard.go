@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/endjob"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
@@ -50,6 +51,7 @@ type shard struct {
 	late         late.Table
 	room         room.Scheduler
 	signals      signal.Table
+	endJobs      endjob.Table
 	onceKeys     staging.OnceKeys
 	items        item.Table
 	results      result.Table
@@ -71,6 +73,7 @@ type shard struct {
 	outcomes    delivery.Outcomes
 	auditor     delivery.Auditor
 	recovery    delivery.Recovery
+	census      delivery.Census
 	quarantine  delivery.Quarantine
 	revalidator delivery.Revalidator
 	expirer     delivery.Expirer

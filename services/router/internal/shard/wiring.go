@@ -34,6 +34,7 @@ func (sh *shard) wire() {
 	sh.wireRequests()
 	sh.wireControls()
 	sh.wireExecutions()
+	sh.wireEndings()
 	sh.wireBackpressure()
 	sh.wireJoins()
 	sh.wireItems()
@@ -87,7 +88,7 @@ func (sh *shard) wireDelivery() {
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes, Request: sh.requestReport, Conn: sh.env.Conn,
-		Workers: sh.env.Workers,
+		Workers: sh.env.Workers, Census: &sh.census,
 	}
 	sh.recovery = delivery.Recovery{
 		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, Conn: sh.env.Conn, Reader: &sh.reader,

@@ -1,0 +1,131 @@
+package delivery
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// recountDelay lets the reports that arrive together share one pass over the workers.
+const recountDelay = int64(10 * time.Millisecond)
+
+// Census finds the handlers of executions that a previous owner of the shard has started, and makes them Strays. Unlike
+// Recovery, it also finds those whose messages the shard does not have: cancelled ones, and those of remote brokers.
+//
+// One report from each worker suffices, because its request makes the worker ignore later deliveries of previous owners.
+type Census struct {
+	Clock     *clock.Tick
+	Queues    *queue.Table
+	Consumers *queue.Consumers
+	Auditor   *Auditor
+	Conn      shardenv.Conn
+
+	isActive     bool
+	began        int64
+	waitingSince int64 // start of the period in which workers could report
+	countAt      int64
+	requestAt    int64
+	changes      uint64
+	stages       map[*workers.Worker]queue.StageWorker // as of the last count
+	reported     map[*workers.Worker]bool
+	isComplete   map[string]bool // by application; it omits those without a worker
+}
+
+// Begin starts the census. It must be called when the shard opens, unless that has no execution with a handler.
+func (c *Census) Begin() {
+	c.isActive, c.began, c.waitingSince = true, c.Clock.Now, c.Clock.Now
+	c.reported = make(map[*workers.Worker]bool)
+}
+
+// IsActive reports whether the census has begun and not ended.
+func (c *Census) IsActive() bool { return c.isActive }
+
+// Covers reports whether all workers of the given applications have reported or exceeded their liveness timeout.
+// Applications without any worker wait for the default timeout, because their workers may be about to reconnect.
+func (c *Census) Covers(applications []string) bool {
+	hasWorker := false
+	for _, application := range applications {
+		isComplete, found := c.isComplete[application]
+		if found && !isComplete {
+			return false
+		}
+		hasWorker = hasWorker || found
+	}
+	return !c.isActive || hasWorker || c.Clock.Now-c.waitingSince >= workers.Timeout
+}
+
+// Changes returns a number that increases whenever the result of Covers may have changed.
+func (c *Census) Changes() uint64 { return c.changes }
+
+// Tick requests the missing reports.
+func (c *Census) Tick() {
+	if !c.isActive {
+		return
+	}
+	now := c.Clock.Now
+	if !c.Queues.RegistryLoaded || !c.Conn.IsConnected() { // a worker's time to report starts only once this router can ask it
+		c.waitingSince, c.countAt = now, now+int64(inFlightRetryInterval)
+		return
+	}
+	if now < c.countAt && c.stages != nil {
+		return
+	}
+	silent := c.count()
+	if now >= c.requestAt {
+		c.requestAt = now + int64(inFlightRetryInterval)
+		for _, w := range silent {
+			c.Auditor.requestReport(w)
+		}
+	}
+	c.countAt = c.requestAt
+	if len(silent) == 0 && now-c.waitingSince >= workers.Timeout {
+		c.isActive, c.stages, c.reported, c.isComplete = false, nil, nil, nil
+	}
+}
+
+// count updates the state of each application, and returns the workers whose reports are missing.
+func (c *Census) count() (silent []*workers.Worker) {
+	c.changes++
+	c.stages, c.isComplete = c.Consumers.StageWorkers(), make(map[string]bool)
+	for w, s := range c.stages {
+		for _, application := range s.Applications {
+			c.isComplete[application] = true
+		}
+		if !c.reported[w] && c.Clock.Now-c.waitingSince < w.LivenessTimeout() {
+			silent = append(silent, w)
+		}
+	}
+	for _, w := range silent {
+		for _, application := range c.stages[w].Applications {
+			c.isComplete[application] = false
+		}
+	}
+	return silent
+}
+
+// NextDeadline returns when Tick must run next.
+func (c *Census) NextDeadline() int64 {
+	if !c.isActive {
+		return clock.Never
+	}
+	return c.countAt
+}
+
+// applyReport adopts the running handlers of w's first report. A token does not identify its route, so each of them gets
+// the worker's longest timeout.
+func (c *Census) applyReport(w *workers.Worker, running map[Token]bool) {
+	s, isStageWorker := c.stages[w]
+	if !isStageWorker || c.reported[w] {
+		return
+	}
+	c.reported[w], c.countAt = true, min(c.countAt, c.Clock.Now+recountDelay)
+	strays := &c.Auditor.Tracker.Strays
+	for t := range running {
+		if execution := t.Worker ^ workerHash(w.ID); execution != 0 && strays.byToken[t] == nil {
+			strays.add(t, w, execution, c.began, s.Timeout, c.Clock.Now)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package shard
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/endjob"
+)
+
+func (sh *shard) wireEndings() {
+	sh.census = delivery.Census{Clock: &sh.clock, Queues: &sh.queues, Consumers: &sh.consumers, Auditor: &sh.auditor, Conn: sh.env.Conn}
+	sh.endJobs = endjob.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: endJobShard{sh}}
+}
+
+// openEndings must follow the restoration of the executions.
+func (sh *shard) openEndings() {
+	if isHolding := sh.endJobs.Open(); isHolding || sh.executions.HasActive() {
+		sh.census.Begin()
+	}
+}
+
+// endJobShard implements endjob.Shard.
+type endJobShard struct{ *shard }
+
+func (sh endJobShard) MayHaveHandlers(id string) bool {
+	if sh.tracker.Strays.Count(id) > 0 {
+		return true
+	}
+	if !sh.census.IsActive() {
+		return false
+	}
+	applications, isInherited := sh.executions.InheritedApplications(id)
+	return isInherited && !sh.census.Covers(applications)
+}
+
+func (sh endJobShard) HandlerChanges() uint64 {
+	return sh.tracker.Strays.Changes() + sh.census.Changes()
+}
+
+func (sh endJobShard) StoreJob(name string, m *message.Message) error {
+	named, _ := scope.NamedQueue(name)
+	meta := message.Meta{Queue: name, Attempt: 1}
+	if d, err := sh.env.Definitions.Get(named); err == nil && d.DelayMs.Value > 0 {
+		meta.Due = sh.clock.Wall + d.DelayMs.Value*int64(time.Millisecond)
+	}
+	return sh.ledger.Accept(m, []message.Meta{meta}, nil, nil)
+}
