@@ -40,6 +40,8 @@ var pipelineOperations = []operation{
 	{"signal", []string{clientwire.SubjectExecutionSignal, clientwire.HeaderSignal}, (*workload).startWaitingPipeline},
 	{"report end", []string{endJobTraffic}, withOperator((*pipeline).redrive, (*pipeline).skipAll)},
 	{"deadline", []string{`"deadline"`, wire.SubjectHandover}, (*workload).startPipelineWithDeadline},
+	{"interrupt handlers", []string{clientwire.SubjectExecutionCancel, cancelSignalTraffic, endJobTraffic}, (*workload).startInterruptedPipeline},
+	{"fail during wait", []string{wire.SubjectHandover, clientwire.SubjectExecutionSignal, endJobTraffic}, (*workload).startPipelineWithFailedRequest},
 }
 
 // migratingOperations also change the broker of running pipelines.

@@ -57,8 +57,9 @@ type step struct {
 	replaces       bool        // it replaces a delayed sibling through a unique key
 
 	duration   time.Duration
-	failures   int // failed attempts in each generation
-	deaths     int // generations that end as a dead letter
+	lingers    time.Duration // the time for which the handler ignores its cancellation
+	failures   int           // failed attempts in each generation
+	deaths     int           // generations that end as a dead letter
 	cause      cause
 	resultSize int // 0 for an empty result
 

@@ -46,6 +46,7 @@ func (k *worker) handleStep(ctx context.Context, d *client.Delivery) error {
 	}
 	if !sleep(ctx, s.duration) {
 		outcome, err = protocol.Cancelled, ctx.Err()
+		sleep(k.alive, s.lingers)
 	}
 	k.l.locked(func() {
 		if run.End, run.Outcome = time.Now(), outcome; outcome == protocol.Acknowledged {

@@ -42,9 +42,9 @@ func (p pipelineHistory) possibleFailures(t time.Time) []*Item {
 	return p.filter(func(m *Item) bool { return p.mayHaveFailed(m, t) })
 }
 
-// earliestResume returns the time before which no request can have resumed the failed pipeline.
+// earliestResume returns the time before which no request, signal or timeout can have resumed the failed pipeline.
 func (p pipelineHistory) earliestResume() time.Time {
-	times := []time.Time{endOfTime}
+	times := []time.Time{p.earliestWaitEnd()}
 	for _, e := range p.Events {
 		isTarget := e.Target == p.Execution || slices.ContainsFunc(p.Items, func(m *Item) bool { return m.ID == e.Target })
 		if isTarget && (e.Kind == Redrive || e.Kind == Skip || e.Kind == Discard) {

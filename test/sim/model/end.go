@@ -90,6 +90,7 @@ func (c *pipelineCheck) checkPipelineEndJobs() {
 		c.reportf(WrongEndJobs, "got %+v for %d reported outcomes", jobs, len(outcomes))
 	}
 	for _, j := range jobs {
+		c.checkHandlersStopped(j)
 		if j.Outcome == protocol.ExecutionSucceeded {
 			c.checkFinished(nil, j.At)
 		} else if j.Outcome == protocol.ExecutionFailed && !c.mayFail(j.At) || j.Outcome == protocol.ExecutionCancelled && !c.mayBeCancelled(j.At) {

@@ -166,6 +166,7 @@ func (c *pipelineCheck) checkReport(r Report) {
 	switch r.Status.State {
 	case protocol.ExecutionRunning:
 		c.checkDeadline(r.Start)
+		c.checkStillRunning(r)
 	case protocol.ExecutionSucceeded:
 		c.checkSuccess(r)
 	case protocol.ExecutionFailed:
@@ -230,7 +231,8 @@ func (c *pipelineCheck) checkAcknowledged(got int) {
 	}
 }
 
-// checkFailure checks that the budgets did not apply, and that only failed items and items that wait for them remained.
+// checkFailure checks that the budgets did not apply, and that only failed items, waits for signals and the
+// items that wait for them remained.
 func (c *pipelineCheck) checkFailure(r Report) {
 	failed := c.possibleFailures(r.End)
 	if !c.mayFail(r.End) || r.Status.Reason != protocol.EndFailedItems {
@@ -239,7 +241,7 @@ func (c *pipelineCheck) checkFailure(r Report) {
 	for _, m := range c.Items {
 		isPending := c.wasStored(m) == yes && m.Publish.Start.Before(r.Start) && !m.isAcknowledgedBy(r.End)
 		holdsBack := func(f *Item) bool { return f == m || f.isWithin(m) || slices.Contains(c.predecessors(m), f) }
-		if isPending && !slices.ContainsFunc(failed, holdsBack) {
+		if isPending && !slices.ContainsFunc(slices.Concat(failed, c.possibleWaits(r.Start)), holdsBack) {
 			c.reportf(FalseOutcome, "it was failed at %v, but had not finished %v", r.Interval, m)
 		}
 	}
@@ -249,17 +251,19 @@ func (c *pipelineCheck) checkCancellation(r Report) {
 	hasCause := r.Status.Reason == protocol.EndRequested && c.Occurred(CancelExecution, until(r.End), c.Execution)
 	if r.Status.Reason == protocol.EndDeadline {
 		hasCause = c.mayBeOverdue(r.End) && !c.wasFailedAtDeadline()
+		c.checkDeadLettersKept(r)
 	}
 	if !hasCause {
 		c.reportf(FalseOutcome, "got %+v at %v", r.Status, r.Interval)
 	}
 }
 
-// wasFailedAtDeadline reports whether the pipeline was reported as failed, and no request can have resumed it in time.
+// wasFailedAtDeadline reports whether the pipeline was reported as failed, had no wait for a signal, and no request can
+// have resumed it in time.
 func (c *pipelineCheck) wasFailedAtDeadline() bool {
 	deadline := c.Start.End.Add(c.Deadline)
 	maySkip := func(m *Item) bool { return c.mayBeSkippedByOperator(m, deadline) }
 	isFailed := func(r Report) bool { return r.Status.State == protocol.ExecutionFailed }
-	return slices.ContainsFunc(c.Reports, isFailed) && !c.Occurred(Redrive, until(deadline), c.Execution) &&
+	return slices.ContainsFunc(c.Reports, isFailed) && len(c.possibleWaits(time.Time{})) == 0 && !c.Occurred(Redrive, until(deadline), c.Execution) &&
 		!c.Occurred(Discard, until(deadline), c.Execution) && !slices.ContainsFunc(c.Items, maySkip)
 }
