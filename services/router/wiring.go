@@ -68,7 +68,7 @@ func (s *Service) wire(context.Context) error {
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
 		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), StallThreshold: o.StallThreshold,
-		DepthSlots: make(chan struct{}, execution.MaxDepthQueries), PayloadLimit: s.maxPayload.Any, Gate: s.gate,
+		DepthSlots: make(chan struct{}, execution.MaxDepthQueries), PayloadLimit: s.maxPayload.Any,
 	}
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	env.Loads = h.loads

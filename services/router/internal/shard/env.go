@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -38,7 +37,6 @@ type Env struct {
 	Latencies   *latency.Recorder
 	Parser      publish.Parser
 	Users       shardenv.Users
-	Gate        *format.Gate
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker
