@@ -19,7 +19,6 @@ const (
 	HeldEndings      Feature = "held-endings"
 	LateFollowUps    Feature = "late-follow-ups"
 	OrderedInput     Feature = "ordered-input"
-	KeptSubscribers  Feature = "kept-subscribers"
 	KeptDeclarations Feature = "kept-declarations"
 	UniqueSuccessors Feature = "unique-successors"
 )
@@ -30,7 +29,6 @@ var features = []Requirement{
 	{HeldEndings, 7, "An on_end job waits until its run's handlers have stopped"},
 	{LateFollowUps, 7, "A follow-up that is emitted after its handler has returned becomes a failed item"},
 	{OrderedInput, 7, "A close does not overtake the input of its run"},
-	{KeptSubscribers, 7, "A subscriber with a stable name receives its topic while it is offline"},
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
 }
