@@ -433,9 +433,13 @@ func (k *Key) checkScalar(value any) error {
 		return k.checkText(value)
 	case k.Kind == Flag && isFlag, k.Kind == Number && isNumber && k.Min <= n && n <= k.Max:
 		return nil
-	default:
-		return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 	}
+	if text, isText := value.(string); isText && k.Kind == Number {
+		if _, err := k.parse(text); err != nil {
+			return fmt.Errorf("invalid value %s: %w", formatValue(value), err)
+		}
+	}
+	return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 }
 
 func (k *Key) checkText(value any) error {

@@ -177,7 +177,7 @@ func TestParse_ReportsInvalidKeys(t *testing.T) {
 		"adapter: builtin":                                                "key adapter: must be a mapping",
 		"subscriber_retention_ms: -1":                                     "must be an integer from 0 to",
 		"subscriber_retention_ms: 1.5":                                    "invalid value 1.5: must be an integer",
-		"subscriber_retention_ms: '5'":                                    "invalid value \"5\": must be an integer",
+		"subscriber_retention_ms: '5x'":                                   "invalid value \"5x\": must be a whole number",
 		"subscriber_retention_ms:":                                        "missing value",
 		"subscriber_retention_ms: 99999999999999999999":                   "invalid value 100000000000000000000: must be an integer",
 		"run_jobs_in: worker":                                             "key run_jobs_in: worker requires the rabbitmq adapter",

@@ -1,12 +1,13 @@
 package config
 
 import (
+	"cmp"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // EnvVar returns the name of the environment variable that sets a key: WAYBILL_ followed by the
@@ -69,7 +70,7 @@ func (k *Key) choiceKeys() []Key {
 			}
 		}
 	}
-	return []Key{{Name: choiceName}, {Name: choiceConfig, Kind: Section, Keys: all}}
+	return []Key{{Name: choiceName, Allowed: k.choices()}, {Name: choiceConfig, Kind: Section, Keys: all}}
 }
 
 func orNil(given map[string]any) any {
@@ -80,7 +81,7 @@ func orNil(given map[string]any) any {
 }
 
 // scalar returns the parsed value of a key's environment variable. It returns nil if the variable
-// is unset or cannot be parsed, and records the first parse error.
+// is unset or contains a control character, and records the first such error.
 func (e *envReader) scalar(k *Key, at string) any {
 	name := EnvVar(at)
 	text, isSet := e.lookup(name)
@@ -88,28 +89,16 @@ func (e *envReader) scalar(k *Key, at string) any {
 		return nil
 	}
 	e.variables[at] = name
-	switch k.Kind {
-	case Number:
-		n, err := strconv.ParseInt(text, 10, 64)
-		if err == nil {
-			return n
-		}
-	case Flag:
-		b, err := strconv.ParseBool(text)
-		if err == nil {
-			return b
-		}
-	case Texts:
-		items := []any{}
-		for _, item := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' }) {
-			items = append(items, strings.TrimSpace(item))
-		}
-		return items
-	default:
-		return text
+	if err := typed.CheckLine(text); err != nil {
+		e.err = cmp.Or[error](e.err, protocol.Errorf(protocol.CodeInvalidArgs, "invalid environment variable %s: %v", name, err))
+		return nil
 	}
-	if e.err == nil {
-		e.err = protocol.Errorf(protocol.CodeInvalidArgs, "environment variable %s: invalid value %.64q: must be %s", name, text, k.describeType())
+	if k.Kind != Texts {
+		return k.canonical(text)
 	}
-	return nil
+	items := []any{}
+	for _, item := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' }) {
+		items = append(items, strings.TrimSpace(item))
+	}
+	return items
 }

@@ -2,7 +2,8 @@ package config
 
 import (
 	"fmt"
-	"time"
+
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // DurationMs is a flag that is written as a duration, such as 30s, and holds milliseconds.
@@ -10,10 +11,10 @@ type DurationMs int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (ms *DurationMs) UnmarshalText(text []byte) error {
-	d, err := time.ParseDuration(string(text))
-	if err != nil || d < 0 || d%time.Millisecond != 0 {
-		return fmt.Errorf("invalid duration %q: use a unit, as in 500ms or 30s, and a whole number of milliseconds that is not negative", text)
+	n, err := typed.ParseWholeMilliseconds(string(text))
+	if err != nil {
+		return fmt.Errorf("invalid duration %q: %w", text, err)
 	}
-	*ms = DurationMs(d.Milliseconds())
+	*ms = DurationMs(n)
 	return nil
 }

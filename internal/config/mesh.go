@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // Values of run_jobs_in, which selects the namespace that runs the jobs of named queues.
@@ -117,7 +118,7 @@ func rabbitKeys() []Key {
 			Doc: "Maximum in-flight messages for subscribers that do not set concurrency. FIFO subscribers default to 1.",
 		},
 		{
-			Name: "queue_mode", Default: string(protocol.TypeStandard), Doc: "Queue type for subscribers that do not set one: standard or fifo. Any other value is treated as standard.",
+			Name: "queue_mode", Parse: parseQueueType, Default: string(protocol.TypeStandard), Doc: "Queue type for subscribers that do not set one: standard or fifo. Any other value is treated as standard.",
 			Warn: warnUnlessOneOf("unknown value is treated as "+string(protocol.TypeStandard), string(protocol.TypeStandard), string(protocol.TypeFIFO)),
 		},
 		{
@@ -160,7 +161,7 @@ func observerKeys() []Key {
 func queueKeys() []Key {
 	d := wire.DefaultQueueDefinition()
 	return []Key{
-		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
+		{Name: "type", Default: string(d.Type), Parse: parseQueueType, Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
 		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Groups take turns. Required for fifo queues, unless serial is set."},
 		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
 		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},
@@ -184,8 +185,8 @@ func queueKeys() []Key {
 		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; it cannot be changed later."},
 		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
 		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
-		{Name: "rate_limit", Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},
-		{Name: "group_rate_limit", Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
+		{Name: "rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},
+		{Name: "group_rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
 		{Name: "incompatible_grace_ms", Kind: Number, Max: maxMillis, Doc: "How long a job waits for a worker that can decode it before it is dead-lettered, in milliseconds. If unset or 0, one hour."},
 		{Name: "result_ttl_ms", Kind: Number, Max: maxMillis, Doc: "How long the result or error of a finished job is kept, in milliseconds. If unset or 0, none is kept."},
 		{Name: "result_max_bytes", Kind: Number, Max: 1 << 50, Doc: "Maximum total size of the kept results, in bytes. If unset or 0, it is 256 MiB."},
@@ -217,9 +218,27 @@ func NotEmpty(text string) error {
 
 var errEmpty = fmt.Errorf("must not be empty (omit the key to use the default)")
 
+// parseQueueType also accepts the name that the CLI and the SDKs use for a standard queue.
+func parseQueueType(text string) (any, error) {
+	if typed.Word(text) == string(protocol.TypeConcurrent) {
+		return string(protocol.TypeStandard), nil
+	}
+	return typed.ParseChoice(text, string(protocol.TypeStandard), string(protocol.TypeFIFO))
+}
+
+func parseRateLimit(text string) (any, error) {
+	var limit protocol.RateLimit
+	err := limit.UnmarshalText([]byte(text))
+	return string(limit), err
+}
+
+// checkRateLimit accepts only the form that every release reads, because a client may send a document without parsing it.
 func checkRateLimit(text string) error {
 	if err := protocol.RateLimit(text).Validate(); err != nil {
 		return errors.New(errorMessage(err))
+	}
+	if canonical, err := parseRateLimit(text); err == nil && canonical != text {
+		return fmt.Errorf("the rate limit %.64q is not in its stored form: send %q", text, canonical)
 	}
 	return NotEmpty(text)
 }

@@ -15,6 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // File is a parsed configuration file.
@@ -47,7 +48,7 @@ func Parse(path string, text []byte, extraKeys []Key) (*File, error) {
 // nil, it accepts masked URLs, which Document.Edit replaces or refuses.
 func ParseChange(path string, text []byte, extraKeys []Key, into Document) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
-	given, err := r.tree(text)
+	given, err := r.tree(text, extraKeys)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +73,7 @@ func ParseChange(path string, text []byte, extraKeys []Key, into Document) (*Fil
 // constraints between keys, and accepts masked URLs.
 func ParsePartial(path string, text []byte, extraKeys []Key) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
-	given, err := r.tree(text)
+	given, err := r.tree(text, extraKeys)
 	if err != nil {
 		return nil, err
 	}
@@ -127,8 +128,8 @@ func (r *reader) file(set Document, given map[string]any, extraKeys []Key, probl
 	return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s", strings.Join(texts, "\n"))
 }
 
-// tree returns the file's values. An empty file yields an empty map.
-func (r *reader) tree(text []byte) (map[string]any, error) {
+// tree returns the file's values in canonical form. An empty file yields an empty map.
+func (r *reader) tree(text []byte, extraKeys []Key) (map[string]any, error) {
 	document, err := r.document(text)
 	if err != nil {
 		return nil, err
@@ -157,6 +158,7 @@ func (r *reader) tree(text []byte) (map[string]any, error) {
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s: %v", r.path, err)
 	}
+	canonicalize(append(Keys(), extraKeys...), tree)
 	return tree, nil
 }
 
@@ -179,7 +181,14 @@ func (r *reader) document(text []byte) (document yaml.Node, err error) {
 
 // recordLines recursively records the line of each mapping key and list entry. It replaces an
 // invalid value of a secret key with an empty list, so that no later error can quote the value.
+// It refuses control characters in values, and makes numbers decimal.
 func (r *reader) recordLines(at string, n *yaml.Node) error {
+	if n.Kind == yaml.ScalarNode {
+		if err := typed.CheckLine(n.Value); err != nil {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d: invalid value: %v", r.path, n.Line, err)
+		}
+		readAsDecimal(n)
+	}
 	if n.Kind == yaml.SequenceNode {
 		for i, entry := range n.Content {
 			key := join(at, strconv.Itoa(i))

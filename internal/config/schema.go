@@ -3,6 +3,7 @@ package config
 import (
 	"maps"
 	"slices"
+	"strings"
 )
 
 // JSON Schema keywords and type names.
@@ -50,6 +51,9 @@ func (k *Key) schema() map[string]any {
 		schema[typeKey] = "string"
 	case Number:
 		schema = map[string]any{typeKey: "integer", "minimum": k.Min, "maximum": k.Max}
+		if k.Parse != nil || strings.HasSuffix(k.Name, "_ms") || strings.HasSuffix(k.Name, "_bytes") { // such as 30s or 256MiB
+			schema[typeKey], schema["pattern"] = []any{"integer", "string"}, `^[0-9]`
+		}
 	case Flag:
 		schema[typeKey] = "boolean"
 	case Section:

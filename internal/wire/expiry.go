@@ -1,11 +1,11 @@
 package wire
 
 import (
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // ExtractExpiry removes HeaderTTL and HeaderExpiresAt from headers, ignoring case, and returns the expiry
@@ -44,18 +44,21 @@ func ExtractExpiry(headers map[string][]string, now, due time.Time) (expiry time
 }
 
 func parseTTL(s string, start time.Time) (time.Time, error) {
-	ms, err := strconv.ParseUint(s, 10, 63)
-	if err != nil || ms < 1 || int64(ms) > protocol.MaxTTL.Milliseconds() {
+	ms, err := typed.ParseMilliseconds(s)
+	if err != nil {
+		return time.Time{}, invalidHeader(protocol.HeaderTTL, s, err)
+	}
+	if ms < 1 || ms > protocol.MaxTTL.Milliseconds() {
 		return time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be a whole number of milliseconds from 1 to %d (ten years)", protocol.HeaderTTL, s, protocol.MaxTTL.Milliseconds())
 	}
 	return start.Add(time.Duration(ms) * time.Millisecond), nil
 }
 
 func parseExpiresAt(s string, start time.Time) (time.Time, error) {
-	at, err := parseDeliverAt(s)
+	at, err := typed.ParseTime(s)
 	switch earliest := time.UnixMilli(1); {
 	case err != nil:
-		return at, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: use RFC 3339 with a time zone (such as 2026-03-04T05:06:07Z) or milliseconds since 1970", protocol.HeaderExpiresAt, s)
+		return at, invalidHeader(protocol.HeaderExpiresAt, s, err)
 	case at.After(start.Add(protocol.MaxTTL)):
 		return at, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be at most ten years after the message is due", protocol.HeaderExpiresAt, s)
 	case at.Before(earliest):

@@ -1,10 +1,11 @@
 package wire
 
 import (
-	"strconv"
+	"math"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // ExtractOrdering removes HeaderGroup and HeaderPriority from headers, ignoring case, and returns
@@ -38,8 +39,8 @@ func ExtractOrdering(headers map[string][]string) (group string, priority uint8,
 }
 
 func parsePriority(s string) (uint8, error) {
-	n, err := strconv.ParseUint(s, 10, 8)
-	if err != nil {
+	n, err := typed.ParseInt(s)
+	if err != nil || n < 0 || n > math.MaxUint8 {
 		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be a whole number from 0 to 255", protocol.HeaderPriority, s)
 	}
 	return uint8(n), nil

@@ -14,12 +14,12 @@ func TestRateLimit_Parse(t *testing.T) {
 	if count, period, ok := protocol.RateLimit("100/90s").Parse(); count != 100 || period != 90*time.Second || !ok {
 		t.Errorf("got %d, %v, %v, want 100, 1m30s, true", count, period, ok)
 	}
-	for _, valid := range []protocol.RateLimit{"", "none", "1/1s", "1000000/24h", "5/1440m", "5/86400s", "4/1s,burst=2", "1000000/24h,burst=500000"} {
+	for _, valid := range []protocol.RateLimit{"", "none", "1/1s", "1/s", "1/1d", "1000000/24h", "5/1440m", "5/86400s", "4/1s,burst=2", "1000000/24h,burst=500000"} {
 		if err := valid.Validate(); err != nil {
 			t.Errorf("%q: got %v, want nil", valid, err)
 		}
 	}
-	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/s", "1/500ms", "1/1.5s", "1/25h", "1/1d", "1/1s\n", "None", "9/1s,burst=0", "9/1s,burst=1", "9/1s,burst=5", "9/1s,burst=", "none,burst=2"} {
+	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/60", "1/500ms", "1/1.5s", "1/25h", "1/2d", "None", "9/1s,burst=0", "9/1s,burst=1", "9/1s,burst=5", "9/1s,burst=", "none,burst=2"} {
 		if err := invalid.Validate(); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%q: got %v, want INVALID_ARGS", invalid, err)
 		}

@@ -1,11 +1,11 @@
 package wire
 
 import (
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // ExtractSchedule removes HeaderDeliverAt and HeaderDelayMs from headers, ignoring case, and
@@ -41,20 +41,27 @@ func ExtractSchedule(headers map[string][]string, now time.Time) (time.Time, err
 }
 
 func parseDeliverAt(s string) (time.Time, error) {
-	if ms, err := strconv.ParseInt(s, 10, 64); err == nil && s[0] != '+' {
-		return time.UnixMilli(ms), nil
+	if s == "0" { // the TypeScript SDK sends it for a time before 1970
+		return time.Time{}, nil
 	}
-	due, err := time.Parse(time.RFC3339Nano, s)
+	due, err := typed.ParseTime(s)
 	if err != nil {
-		return due, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: use RFC 3339 with a time zone (such as 2026-03-04T05:06:07Z) or milliseconds since 1970", protocol.HeaderDeliverAt, s)
+		return due, invalidHeader(protocol.HeaderDeliverAt, s, err)
 	}
 	return due, nil
 }
 
+func invalidHeader(name, value string, cause any) error {
+	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: %v", name, value, cause)
+}
+
 func parseDelay(s string, now time.Time) (time.Time, error) {
-	ms, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || ms < 0 || s[0] < '0' || s[0] > '9' {
-		return now, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be a whole number of milliseconds, 0 or more", protocol.HeaderDelayMs, s)
+	ms, err := typed.ParseMilliseconds(s)
+	if err != nil {
+		return now, invalidHeader(protocol.HeaderDelayMs, s, err)
+	}
+	if ms < 0 {
+		return now, invalidHeader(protocol.HeaderDelayMs, s, "must be 0 or more")
 	}
 	if ms > protocol.MaxSchedule.Milliseconds() {
 		return now, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %d: the delay is more than ten years", protocol.HeaderDelayMs, ms)

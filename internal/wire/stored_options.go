@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // StoredOptions holds the last explicit value of each option of a route or an observer's queue. The values outlive the
@@ -97,8 +98,8 @@ func (p OptionPatch) Apply(o protocol.QueueOptions) (protocol.QueueOptions, erro
 	return o, nil
 }
 
-// WithResets returns a copy of p that also unsets the options that contradict those in p: the FIFO options if p
-// turns FIFO order off, and the other way of forming groups if p chooses one.
+// WithResets returns a canonical copy of p that also unsets the options that contradict those in p: the FIFO options if
+// p turns FIFO order off, and the other way of forming groups if p chooses one.
 func (p OptionPatch) WithResets() OptionPatch {
 	all, null := OptionPatch{}, json.RawMessage("null")
 	requested, _ := p.Apply(protocol.QueueOptions{}) // applying the result reports the error
@@ -109,5 +110,6 @@ func (p OptionPatch) WithResets() OptionPatch {
 		all["group_field"], all["serial"] = null, null
 	}
 	maps.Copy(all, p)
+	clientwire.CanonicalizeOptions(all)
 	return all
 }

@@ -168,7 +168,7 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	if len(m.Headers) > 0 {
 		msg.Header = make(nats.Header, len(m.Headers)+2)
 		for name, value := range m.Headers {
-			msg.Header[name] = []string{value}
+			msg.Header[name] = []string{clientwire.CanonicalHeader(name, value)}
 		}
 		if err := checkHeaders(msg.Header); err != nil {
 			return nil, err

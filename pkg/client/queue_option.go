@@ -63,6 +63,7 @@ func encodeOptions(opts []QueueOption) (map[string]json.RawMessage, error) {
 		if err != nil {
 			return nil, protocol.AsError(err)
 		}
+		clientwire.CanonicalizeOptions(values)
 		if before != "" && before != string(values["type"]) {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
 		}

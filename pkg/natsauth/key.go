@@ -31,8 +31,8 @@ func FormatKey(user string, seed []byte) []byte {
 	return fmt.Appendf(nil, "%s %s\n%s\n", userComment, user, seed)
 }
 
-// MeshUser returns the Waybill user that the first line of the NKey file names. It returns "" if
-// NKey is not set or names no user, and INVALID_ARGS if the file is unreadable.
+// MeshUser returns the Waybill user that the first non-blank line of the NKey file names. It returns
+// "" if NKey is not set or names no user, and INVALID_ARGS if the file is unreadable.
 func (o Options) MeshUser() (string, error) {
 	if o.NKey == "" {
 		return "", nil
@@ -41,7 +41,7 @@ func (o Options) MeshUser() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	line, _, _ := strings.Cut(string(contents), "\n")
+	line, _, _ := strings.Cut(strings.TrimSpace(string(contents)), "\n")
 	if user, ok := strings.CutPrefix(line, userComment); ok {
 		return strings.TrimSpace(user), nil
 	}

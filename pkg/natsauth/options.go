@@ -10,13 +10,13 @@ import (
 	"os"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // Options selects how to log in to NATS and how to use TLS. The zero value uses no credentials, and
@@ -49,8 +49,11 @@ func EnvNames() []string {
 }
 
 // FromEnv returns the options that the environment variables in the env tags of Options select. It
-// returns INVALID_ARGS if they conflict or are incomplete. It reads no file.
+// returns INVALID_ARGS if they conflict, are incomplete or contain a control character. It reads no file.
 func FromEnv() (Options, error) {
+	if err := typed.CheckEnv(EnvNames()...); err != nil {
+		return Options{}, invalidf("%v", err)
+	}
 	o := Options{
 		Creds: os.Getenv("NATS_CREDS"), NKey: os.Getenv("NATS_NKEY"), User: os.Getenv("NATS_USER"),
 		PasswordFile: os.Getenv("NATS_PASSWORD_FILE"), TokenFile: os.Getenv("NATS_TOKEN_FILE"),
@@ -58,7 +61,7 @@ func FromEnv() (Options, error) {
 	}
 	first := cmp.Or(os.Getenv("NATS_TLS_FIRST"), "false")
 	var err error
-	if o.TLSFirst, err = strconv.ParseBool(first); err != nil {
+	if o.TLSFirst, err = typed.ParseBool(first); err != nil {
 		return Options{}, invalidf("invalid NATS_TLS_FIRST %q: must be true or false", first)
 	}
 	if err := o.checkCombination(); err != nil {
@@ -126,26 +129,49 @@ func hasCredentials(url string) bool { return strings.Contains(url, "@") }
 
 func (o Options) tlsOptions() ([]nats.Option, error) {
 	var opts []nats.Option
+	var roots nats.RootCAsHandler
+	var certificate nats.TLSCertHandler
 	if o.CA != "" {
-		certificates, err := readFile("--tlsca", o.CA)
-		if err != nil {
+		roots = o.readRoots
+		if _, err := roots(); err != nil {
 			return nil, err
 		}
-		if !x509.NewCertPool().AppendCertsFromPEM(certificates) {
-			return nil, invalidf("the --tlsca file %q contains no PEM certificate", o.CA)
-		}
-		opts = append(opts, nats.RootCAs(o.CA))
 	}
 	if o.Cert != "" {
-		if _, err := tls.LoadX509KeyPair(o.Cert, o.Key); err != nil {
-			return nil, invalidf("failed to load --tlscert %q with --tlskey %q: %v", o.Cert, o.Key, err)
+		certificate = o.readCertificate
+		if _, err := certificate(); err != nil {
+			return nil, err
 		}
-		opts = append(opts, nats.ClientCert(o.Cert, o.Key))
+	}
+	if roots != nil || certificate != nil {
+		opts = append(opts, nats.ClientTLSConfig(certificate, roots))
 	}
 	if o.TLSFirst {
 		opts = append(opts, nats.TLSHandshakeFirst())
 	}
 	return opts, nil
+}
+
+func (o Options) readRoots() (*x509.CertPool, error) {
+	certificates, err := readFile("--tlsca", o.CA)
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(certificates) {
+		return nil, invalidf("the --tlsca file %q contains no PEM certificate", o.CA)
+	}
+	return roots, nil
+}
+
+func (o Options) readCertificate() (tls.Certificate, error) {
+	chain, chainErr := typed.ReadFile(o.Cert)
+	key, keyErr := typed.ReadFile(o.Key)
+	certificate, err := tls.X509KeyPair(chain, key)
+	if err := cmp.Or(chainErr, keyErr, err); err != nil {
+		return certificate, invalidf("failed to load --tlscert %q with --tlskey %q: %v", o.Cert, o.Key, err)
+	}
+	return certificate, nil
 }
 
 func (o Options) loginOption() (nats.Option, error) {
@@ -164,14 +190,14 @@ func (o Options) loginOption() (nats.Option, error) {
 	}
 }
 
-// secretReader returns a function that returns the current contents of a file, without the final
-// line break. If the file becomes unreadable or empty, it returns the previous contents.
+// secretReader returns a function that returns the current contents of a file, without the line
+// breaks around them. If the file becomes unreadable or empty, it returns the previous contents.
 func secretReader(flag, path string) (func() string, error) {
 	var latest atomic.Pointer[string]
 	load := func() error {
 		contents, err := readFile(flag, path)
 		if err == nil {
-			latest.Store(new(string(bytes.TrimRight(contents, "\r\n"))))
+			latest.Store(new(typed.TrimSecret(string(contents))))
 		}
 		return err
 	}
@@ -184,7 +210,7 @@ func secretReader(flag, path string) (func() string, error) {
 // readFile returns the contents of the file that flag names, or INVALID_ARGS if it is unreadable or
 // empty.
 func readFile(flag, path string) ([]byte, error) {
-	contents, err := os.ReadFile(path)
+	contents, err := typed.ReadFile(path)
 	if err != nil {
 		return nil, invalidf("failed to read the %s file: %v", flag, err)
 	}

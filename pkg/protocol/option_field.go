@@ -5,7 +5,10 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // Optional is an option whose zero value is a valid setting. In JSON it is the value itself, or null if it is unset.
@@ -72,10 +75,42 @@ func (f optionField) isSet() bool { return !reflect.ValueOf(f.pointer).Elem().Is
 func (f optionField) set(value json.RawMessage) error {
 	if string(value) == "null" {
 		reflect.ValueOf(f.pointer).Elem().SetZero()
-	} else if json.Unmarshal(value, f.pointer) != nil || !f.isValid() {
+		return nil
+	}
+	parsed, cause := f.parse(value)
+	if cause != nil {
+		return Errorf(CodeInvalidArgs, "invalid %s %.64s: %v", f.name, value, cause)
+	}
+	if json.Unmarshal(parsed, f.pointer) != nil || !f.isValid() {
 		return f.invalid(value)
 	}
 	return nil
+}
+
+// parse converts a JSON string such as "30s" to the JSON type of the field, or returns the cause for which the text is
+// invalid. It returns any other value unchanged.
+func (f optionField) parse(value json.RawMessage) (_ json.RawMessage, cause error) {
+	var text string
+	if isText := json.Unmarshal(value, &text) == nil; !isText {
+		return value, nil
+	}
+	switch f.pointer.(type) {
+	case *uint8, *int, *int64, *Optional[int64]:
+		n, err := typed.ParseNamedInt(f.name, text)
+		return strconv.AppendInt(nil, n, 10), err
+	case *Optional[bool]:
+		isSet, err := typed.ParseBool(text)
+		return strconv.AppendBool(nil, isSet), err
+	case *RateLimit:
+		if typed.Word(text) != string(RateLimitNone) {
+			_, cause = typed.ParseRateLimit(text)
+		}
+	case *Retention:
+		if _, err := typed.ParseDuration(text); err != nil && typed.Word(text) != string(RetentionForever) {
+			cause = fmt.Errorf("%w; or use %s", err, RetentionForever)
+		}
+	}
+	return value, cause
 }
 
 func (f optionField) encode() json.RawMessage {

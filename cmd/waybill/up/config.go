@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
@@ -16,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
 )
@@ -110,21 +110,21 @@ func keys(o *Options, dir string) []config.Key {
 			Set: typedSetter(func(value string) (err error) { o.Sync, err = ParseSync(value); return err }),
 		},
 		{
-			Name: "scrub_rate", Kind: config.Number, Default: int64(natsserver.DefaultScrubRate), Max: math.MaxInt32,
+			Name: "scrub_rate", Kind: config.Number, Parse: config.ParseSize, Default: int64(natsserver.DefaultScrubRate), Max: math.MaxInt32,
 			Doc: "Bytes per second at which stored data is read again to detect damage; 0 disables scrubbing.",
 			Set: typedSetter(func(value int64) error { o.ScrubRate = cmp.Or(value, -1); return nil }),
 		},
 		{
 			Name: "drain_timeout", Default: DefaultDrain.String(), Check: validateDuration, Doc: "Time that a shutdown waits for in-flight work before it closes the store.",
-			Set: typedSetter(func(value string) (err error) { o.Drain, err = time.ParseDuration(value); return err }),
+			Set: typedSetter(func(value string) (err error) { o.Drain, err = typed.ParseDuration(value); return err }),
 		},
 		{
 			Name: "stall_threshold", Default: router.DefaultStallThreshold.String(), Check: validateDuration,
 			Doc: "Time for which a queue with ready messages and idle workers must deliver nothing before it is reported as stalled; at least 1s.",
-			Set: typedSetter(func(value string) (err error) { o.StallThreshold, err = time.ParseDuration(value); return err }),
+			Set: typedSetter(func(value string) (err error) { o.StallThreshold, err = typed.ParseDuration(value); return err }),
 		},
 		{
-			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32,
+			Name: "max_payload", Kind: config.Number, Parse: config.ParseSize, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32,
 			Doc: "Maximum payload size in bytes. The builtin broker accepts at most 1.7 MiB, and remote brokers 7.9 MiB. A larger value fails config check, and is lowered with a warning at startup.",
 			Set: typedSetter(func(value int64) error { o.MaxPayload = int(value); return nil }),
 		},
@@ -202,8 +202,9 @@ func validateHasPort(s string) error {
 }
 
 func validateDuration(s string) error {
-	if d, err := time.ParseDuration(s); err != nil || d <= 0 {
+	d, err := typed.ParseDuration(s)
+	if err == nil && d == 0 {
 		return errors.New("must be a positive duration, such as 10s")
 	}
-	return nil
+	return err
 }

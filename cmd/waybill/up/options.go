@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
 )
@@ -157,10 +158,10 @@ type Sync time.Duration
 
 // ParseSync parses "always" or a positive duration such as 2m.
 func ParseSync(s string) (Sync, error) {
-	if s == "always" {
+	if typed.Word(s) == "always" {
 		return 0, nil
 	}
-	d, err := time.ParseDuration(s)
+	d, err := typed.ParseDuration(s)
 	if err != nil || d <= 0 {
 		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid sync %q: must be always (fsync before each acknowledgement) or a duration such as 2m", s)
 	}

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
-	"strconv"
 	"strings"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // Message is a message for a route. At most one of Data, Text and DataBase64 may be set; without any, the payload is empty.
@@ -30,6 +30,7 @@ type Message struct {
 func (m *Message) Encode(ctx context.Context) (protocol.StageMessage, error) {
 	headers := WithTrace(ctx, m.Headers)
 	for name, value := range headers {
+		headers[name] = clientwire.CanonicalHeader(name, value)
 		// The stored input of an execution, which can be used again, has keys that are already hashed.
 		if strings.EqualFold(name, clientwire.HeaderOnceKey) && !strings.HasPrefix(value, "sha256:") {
 			headers[name] = clientwire.OnceKey(value)
@@ -79,7 +80,7 @@ func (m *Message) signal() (*client.Signal, error) {
 	name, waits := m.header(clientwire.HeaderSignal)
 	timeout, hasTimeout := m.header(clientwire.HeaderSignalTimeout)
 	mode, hasMode := m.header(clientwire.HeaderSignalMode)
-	ms, err := strconv.ParseInt(timeout, 10, 64)
+	ms, err := typed.ParseMilliseconds(timeout)
 	switch {
 	case hasTimeout && (!waits || err != nil || ms < 1 || ms > protocol.MaxDurationMs):
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be from 1 to %d (one year), and needs the header %s",
@@ -98,7 +99,7 @@ func (m *Message) signal() (*client.Signal, error) {
 // options converts the headers. The SDK accepts those of unique and once keys only as options.
 func (m *Message) options() (opts []client.PublishOption, _ error) {
 	for name, value := range m.Headers {
-		switch {
+		switch value := clientwire.CanonicalHeader(name, value); {
 		case strings.EqualFold(name, protocol.HeaderUniqueKey):
 			opts = append(opts, client.UniqueKey(value))
 		case strings.EqualFold(name, clientwire.HeaderOnceKey):

@@ -5,11 +5,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"log/slog"
-	"os"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // NodeName is the DNS name that marks a certificate as that of a cluster node. Nodes verify it
@@ -31,7 +31,7 @@ func LoadNode(certFile, keyFile, caFile string, log *slog.Logger) (*tls.Config, 
 		return nil, err
 	}
 	authorities := x509.NewCertPool()
-	data, err := os.ReadFile(caFile)
+	data, err := typed.ReadFile(caFile)
 	if err == nil && !authorities.AppendCertsFromPEM(data) {
 		err = errors.New("it contains no PEM certificate")
 	}

@@ -8,11 +8,11 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
-	"os"
 	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // expiryWarning is the remaining lifetime below which loading a certificate logs a warning.
@@ -100,7 +100,7 @@ type Pair struct{ Cert, Key []byte }
 
 // ReadPair reads a certificate file and a key file without validating them.
 func ReadPair(certFile, keyFile string) (Pair, error) {
-	cert, errCert := os.ReadFile(certFile)
-	key, errKey := os.ReadFile(keyFile)
+	cert, errCert := typed.ReadFile(certFile)
+	key, errKey := typed.ReadFile(keyFile)
 	return Pair{Cert: cert, Key: key}, cmp.Or(errCert, errKey)
 }

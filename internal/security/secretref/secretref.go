@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // MaxBytes is the maximum size of a referenced secret.
@@ -81,7 +82,7 @@ func ForRelay(dir string) Resolver {
 	return Resolver{dir: dir, envPrefix: "WAYBILL_RELAY_SECRET_", flag: "--database-secrets", service: "relay"}
 }
 
-// Resolve returns the current value of a reference without trailing line breaks. It returns
+// Resolve returns the current value of a reference, trimmed by typed.TrimSecret. It returns
 // INVALID_ARGS if the reference is invalid or its value is missing, empty or larger than MaxBytes.
 // Errors include neither the value nor the directory.
 func (r Resolver) Resolve(reference string) (string, error) {
@@ -94,7 +95,7 @@ func (r Resolver) Resolve(reference string) (string, error) {
 		read = r.readEnv
 	}
 	value, problem := read(name)
-	secret := strings.TrimRight(value, "\r\n")
+	secret := typed.TrimSecret(value)
 	switch {
 	case problem != "":
 		return "", protocol.Errorf(protocol.CodeInvalidArgs, "cannot resolve %s: %s", reference, problem)

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"reflect"
 	"slices"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // File is the JSON file of a mesh's initial users. It contains no secret.
@@ -30,7 +30,7 @@ type File struct {
 // ReadFile reads and validates a file of initial users. Its errors are INVALID_ARGS.
 func ReadFile(path string) (*File, error) {
 	f := &File{}
-	data, err := os.ReadFile(path)
+	data, err := typed.ReadFile(path)
 	if err == nil {
 		d := json.NewDecoder(bytes.NewReader(data))
 		d.DisallowUnknownFields()

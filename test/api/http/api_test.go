@@ -75,7 +75,7 @@ func TestPublish_DeduplicatesAndSchedules(t *testing.T) {
 		return len(page.Messages) == 2
 	})
 	publish("Waybill-Ttl-Ms", "1")
-	publish("Waybill-Expires-At", "1000")
+	publish("Waybill-Expires-At", "1970-01-01T00:00:01Z")
 	read[struct{}](t, call(t, m.HTTP, "POST", api+"/messages", `{"messages":[{"execution":"e","route":"r","ttl_ms":1}]}`, "Content-Type", "application/json"), http.StatusOK)
 	harness.Await(t, "three messages to expire", func() bool { return m.Queue("e", "r").Counters[wire.CountExpiredUnstarted] == 3 })
 	if got := page.Messages[0]; got.MessageID != later.MessageID || !got.Due.Equal(due) || got.Reason != wire.DelayScheduled {

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type auditCmd struct {
@@ -26,13 +27,14 @@ func (c *auditCmd) Run(a *app) error {
 
 // parseTimeFlag returns the time that a flag such as --since selects, or the zero time if text is empty.
 func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
-	if d, err := time.ParseDuration(text); err == nil && d > 0 {
-		return now.Add(-d), nil
+	if text == "" {
+		return time.Time{}, nil
 	}
-	if at, err := time.Parse(time.RFC3339, text); err == nil || text == "" {
-		return at, nil
+	at, err := typed.ParsePastTime(text, now)
+	if err != nil {
+		return at, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: %v", flag, text, err)
 	}
-	return time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be a positive duration such as 24h, or a time such as 2026-01-31T09:00:00Z", flag, text)
+	return at, nil
 }
 
 func reportAuditLog(a *app, page *wire.AuditLogPage) {

@@ -10,7 +10,6 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -19,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -183,7 +183,7 @@ func (c *configShowCmd) Run(a *app) error {
 		return err
 	}
 	if stored.Revision > 0 {
-		a.printf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(time.DateTime), stored.Actor)
+		a.printf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(typed.TimeLayout), stored.Actor)
 	} else {
 		a.printf("# no stored configuration; showing the defaults")
 	}
@@ -321,7 +321,7 @@ func (c *configHistoryCmd) Run(a *app) error {
 	g := newGrid("REVISION", "WHEN", "BY", "CHANGED")
 	for i := range h.Revisions {
 		r := &h.Revisions[i]
-		g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), r.Actor, changeSummary(r))
+		g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(typed.TimeLayout), r.Actor, changeSummary(r))
 	}
 	return a.showGrid(h, g, "no configuration revisions yet")
 }
@@ -337,7 +337,7 @@ func printRevisions(a *app, all []wire.ConfigRevision) {
 		if i > 0 {
 			a.printf("")
 		}
-		a.printf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(time.DateTime), r.Actor, back)
+		a.printf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(typed.TimeLayout), r.Actor, back)
 		printDifferences(a, r.Differences)
 	}
 }

@@ -17,7 +17,7 @@ import (
 type dlqRedriveCmd struct {
 	dlqApplyFlags
 
-	MaxFailed *int `help:"Pause the task when more than this percentage of the redriven messages, and at least 10, have failed again; 100 never pauses. Default 20, or 100 if the command names only a queue, an execution or --all." placeholder:"PERCENT"`
+	MaxFailed *int `type:"percent" help:"Pause the task when more than this percentage of the redriven messages, and at least 10, have failed again; 100 never pauses. Default 20, or 100 if the command names only a queue, an execution or --all." placeholder:"PERCENT"`
 }
 
 func (c *dlqRedriveCmd) Run(a *app) error {
@@ -56,7 +56,7 @@ type dlqApplyFlags struct {
 	All    bool     `help:"Select the dead letters of all queues."`
 	DryRun bool     `help:"Count the selected dead letters and change nothing."`
 	Limit  *int64   `help:"Maximum number of dead letters. Default unlimited." placeholder:"N"`
-	Rate   *float64 `help:"Maximum number of dead letters per second. Default unlimited." placeholder:"N"`
+	Rate   *float64 `help:"Maximum number of dead letters per second, or a rate such as 100/1m. Default unlimited." placeholder:"RATE" type:"per-second"`
 	Detach bool     `short:"d" help:"Print the task's id and return without waiting for the task."`
 }
 

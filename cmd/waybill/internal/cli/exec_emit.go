@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // maxEmitLine allows for a payload of the default maximum size in which JSON escapes every byte.
@@ -45,7 +46,7 @@ func emitFile(d *client.Delivery, path string) error {
 	emitter, lines := emit.NewEmitter(d), bufio.NewScanner(f)
 	lines.Buffer(nil, maxEmitLine)
 	for n := 1; lines.Scan(); n++ {
-		if err := emitLine(emitter, bytes.TrimSpace(lines.Bytes())); err != nil {
+		if err := emitLine(emitter, bytes.TrimSpace(typed.TrimBOM(lines.Bytes()))); err != nil {
 			return client.Reject(rejectedError{fmt.Errorf("line %d of WAYBILL_EMIT: %w", n, err)})
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 const (
@@ -111,9 +112,9 @@ func snoozeIfRequested(err error) error {
 	if !isRequested {
 		return err
 	}
-	delay, invalid := time.ParseDuration(text)
-	if invalid != nil || delay < 0 {
-		return fmt.Errorf("invalid snooze duration %.64q: use a form such as 30s or 2h", text)
+	delay, invalid := typed.ParseDuration(text)
+	if invalid != nil {
+		return fmt.Errorf("invalid snooze duration %.64q: %w", text, invalid)
 	}
 	return snoozedError{client.Snooze(delay)}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type executionShowCmd struct {
@@ -104,7 +105,7 @@ func signalsGrid(signals []protocol.AwaitedSignal) *grid {
 	for _, s := range signals {
 		timeout := "-"
 		if !s.Deadline.IsZero() {
-			timeout = s.Deadline.Local().Format(time.DateTime)
+			timeout = s.Deadline.Local().Format(typed.TimeLayout)
 		}
 		g.row(s.Name, s.Route, timeout)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // startFlags are the flags that execution start and execution rerun share.
@@ -110,7 +111,7 @@ func readMessages(a *app, name string) (messages []emit.Message, _ error) {
 		return nil, err
 	}
 	for i, line := range bytes.Split(contents, []byte("\n")) {
-		if line = bytes.TrimSpace(line); len(line) == 0 {
+		if line = bytes.TrimSpace(typed.TrimBOM(line)); len(line) == 0 {
 			continue
 		}
 		m, err := parseMessageLine(line)

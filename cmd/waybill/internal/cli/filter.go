@@ -1,13 +1,15 @@
 package cli
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"os"
-	"strings"
+	"unicode/utf8"
 
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type filterTestCmd struct {
@@ -75,15 +77,22 @@ func (a *app) printReasons(rs []filter.Reason, indent string) {
 	}
 }
 
-// jsonArg returns the JSON in arg, which is inline JSON, a file name, or - for stdin. If the file
-// cannot be read, the error has the given code.
+// jsonArg returns the JSON in arg, which is inline JSON, a file name, or - for stdin, without a byte-order mark and
+// surrounding space. If the file cannot be read or is not UTF-8, the error has the given code.
 func jsonArg(a *app, name, arg string, code protocol.Code) ([]byte, error) {
-	if arg == "-" || json.Valid([]byte(arg)) || strings.HasPrefix(strings.TrimSpace(arg), "{") {
-		return payload(a, arg)
-	}
-	b, err := os.ReadFile(arg)
+	text, err := payload(a, arg)
 	if err != nil {
-		return nil, protocol.Errorf(code, "%s is neither JSON nor a readable file: %v", name, err)
+		return nil, err
 	}
-	return b, nil
+	if inline := trimText(text); arg != "-" && !json.Valid(inline) && !bytes.HasPrefix(inline, []byte("{")) {
+		if text, err = os.ReadFile(arg); err != nil {
+			return nil, protocol.Errorf(code, "%s is neither JSON nor a readable file: %v", name, err)
+		}
+	}
+	if !utf8.Valid(text) {
+		return nil, protocol.Errorf(code, "%s is not valid UTF-8: save the file in that encoding", name)
+	}
+	return trimText(text), nil
 }
+
+func trimText(text []byte) []byte { return bytes.TrimSpace(typed.TrimBOM(text)) }

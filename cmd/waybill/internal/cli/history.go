@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type historyCmd struct {
@@ -28,7 +29,7 @@ func printHistory(a *app, s *admin.MessageHistory) {
 		for _, line := range historyLines(l) {
 			at := "now"
 			if !line.at.IsZero() {
-				at = line.at.Local().Format("2006-01-02 15:04:05.000")
+				at = line.at.Local().Format(typed.MilliTimeLayout)
 			}
 			a.printf("  %-23s  %s", at, printable(line.text))
 		}
@@ -65,7 +66,7 @@ func historyLines(l *admin.QueueHistory) []historyLine {
 		published += ", unique key " + l.UniqueKey
 	}
 	if !l.ExpiresAt.IsZero() {
-		published += ", must start by " + l.ExpiresAt.Local().Format("2006-01-02 15:04:05.000")
+		published += ", must start by " + l.ExpiresAt.Local().Format(typed.MilliTimeLayout)
 	}
 	if l.Traceparent != "" {
 		published += ", traceparent " + l.Traceparent
@@ -177,7 +178,7 @@ func describeState(l *admin.QueueHistory) string {
 	case wire.StateInHandover:
 		return "in handover to " + l.Dest
 	case wire.StateDelayed:
-		return fmt.Sprintf("delayed for attempt %d until %s", l.Attempt, l.Due.Local().Format("2006-01-02 15:04:05.000"))
+		return fmt.Sprintf("delayed for attempt %d until %s", l.Attempt, l.Due.Local().Format(typed.MilliTimeLayout))
 	case wire.StateAwaitingKey:
 		return "waiting for the running message that it replaces"
 	case wire.StateDead:

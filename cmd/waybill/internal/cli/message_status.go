@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // These errors make message wait exit with ExitFailed and ExitCancelled.
@@ -62,7 +63,7 @@ func printMessageStatus(a *app, s *protocol.MessageStatus) {
 // printTime prints a labeled time, unless it is zero.
 func (a *app) printTime(label string, t time.Time) {
 	if !t.IsZero() {
-		a.printField(label, t.Local().Format(time.DateTime))
+		a.printField(label, t.Local().Format(typed.TimeLayout))
 	}
 }
 

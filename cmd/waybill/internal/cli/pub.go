@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -37,28 +36,17 @@ type deliveryFlags struct {
 	Group     string         `help:"Message group. A FIFO queue delivers each group's messages in order, one at a time." placeholder:"GROUP"`
 	Priority  uint8          `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
 	Delay     time.Duration  `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
-	At        timeFlag       `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	At        time.Time      `help:"Deliver at this time, which needs a zone, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
 	UniqueKey string         `help:"Store nothing while a message with this key is ready, delayed or running. Not for topics." placeholder:"KEY"`
 	Replace   bool           `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
 	TTL       *time.Duration `name:"ttl" help:"Discard the message unless its first attempt starts within this time after it is due, such as 10m. Default: no expiry." xor:"expiry" placeholder:"TIME"`
-	ExpiresAt timeFlag       `help:"Discard the message unless its first attempt starts by this RFC 3339 time." xor:"expiry" placeholder:"TIME"`
-}
-
-// timeFlag is an RFC 3339 time. Unlike that of time.Time, its parse error gives an example.
-type timeFlag struct{ time.Time }
-
-// UnmarshalText parses the value of the flag.
-func (t *timeFlag) UnmarshalText(text []byte) error {
-	if t.Time.UnmarshalText(text) != nil {
-		return fmt.Errorf("invalid time %q: must be an RFC 3339 time with a zone, such as %s", text, time.Now().Add(time.Hour).Format(time.RFC3339))
-	}
-	return nil
+	ExpiresAt time.Time      `help:"Discard the message unless its first attempt starts by this time, in the form of --at." xor:"expiry" placeholder:"TIME"`
 }
 
 // reportDelay prints the due time of a delayed message, and the command that lists it.
 func (f *deliveryFlags) reportDelay(a *app, listing string) {
 	now := time.Now()
-	if due := cmp.Or(f.At.Time, now.Add(f.Delay)); due.After(now) {
+	if due := cmp.Or(f.At, now.Add(f.Delay)); due.After(now) {
 		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command(listing))
 	}
 }
@@ -86,7 +74,7 @@ func (c *publishFlags) publish(a *app, to client.Destination, more ...client.Pub
 
 func (c *publishFlags) options() ([]client.PublishOption, error) {
 	opts := []client.PublishOption{
-		client.Delay(c.Delay), client.DeliverAt(c.At.Time), client.ExpiresAt(c.ExpiresAt.Time),
+		client.Delay(c.Delay), client.DeliverAt(c.At), client.ExpiresAt(c.ExpiresAt),
 		client.MessageGroup(c.Group), client.Priority(c.Priority), client.DedupID(c.DedupID),
 	}
 	if c.UniqueKey != "" {

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // queueTarget selects the queues of a command that changes them.
@@ -73,7 +74,7 @@ func (c *queueResumeCmd) Run(a *app) error {
 
 // describePause returns when and by whom a paused queue was paused.
 func describePause(q *wire.QueueInfo) string {
-	return "since " + q.PausedAt.Local().Format(time.DateTime) + printable(byActor(q.PausedBy))
+	return "since " + q.PausedAt.Local().Format(typed.TimeLayout) + printable(byActor(q.PausedBy))
 }
 
 type queuePurgeCmd struct {

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -49,6 +50,9 @@ func (c *queueDefineCmd) patch(a *app) (wire.OptionPatch, error) {
 			return nil, err
 		}
 		if err := json.Unmarshal(text, &patch); err != nil || patch == nil {
+			if syntax, isSyntax := errors.AsType[*json.SyntaxError](err); isSyntax {
+				return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--options is not a JSON object: %v", syntax)
+			}
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--options is not a JSON object")
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // optionsGroup is the help section of optionFlags.
@@ -16,7 +17,7 @@ const optionsGroup = "options"
 
 // optionFlags has a flag for each of the protocol.QueueOptions. Its JSON form holds the flags that are set.
 type optionFlags struct {
-	Type              *string            `json:"type,omitempty" enum:"concurrent,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
+	Type              *string            `json:"type,omitempty" enum:"concurrent,standard,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
 	GroupField        string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Groups take turns. Implies --type fifo unless --type concurrent is given."`
 	Serial            *bool              `json:"serial,omitempty" negatable:"" help:"Treat all messages as one group, or with --no-serial use the publishers' groups. Implies --type fifo. By default, only observers are serial."`
 	OnDeadLetter      *string            `json:"on_dead_letter,omitempty" enum:"continue,block,divert" placeholder:"ACTION" help:"Action when a message of a FIFO queue is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default continue."`
@@ -38,11 +39,11 @@ type optionFlags struct {
 	BackoffJitter     *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
 	IncompatibleGrace *config.DurationMs `json:"incompatible_grace_ms,omitempty" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default 1h."`
 	ResultTTL         *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
-	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" help:"Maximum total size of the kept results; the oldest are evicted. Default 268435456 (256 MiB)."`
+	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" type:"size" help:"Maximum total size of the kept results; the oldest are evicted. Default 256MiB."`
 	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default 30s on the builtin broker and forever on other durable brokers."`
 }
 
-// addTo adds the flags that are set to patch.
+// addTo adds the flags that are set to patch, and makes all of its values canonical.
 func (f optionFlags) addTo(patch wire.OptionPatch) error {
 	if f.GroupField != "" || f.Serial != nil {
 		f.Type = cmp.Or(f.Type, new(string(protocol.TypeFIFO)))
@@ -51,7 +52,9 @@ func (f optionFlags) addTo(patch wire.OptionPatch) error {
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(encoded, &patch)
+	err = json.Unmarshal(encoded, &patch)
+	clientwire.CanonicalizeOptions(patch)
+	return err
 }
 
 // parse returns the options that the flags set, or INVALID_ARGS.

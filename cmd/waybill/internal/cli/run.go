@@ -14,7 +14,9 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/willabides/kongplete"
 
+	"github.com/waybill-mq/waybill/internal/cmdline"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
@@ -102,6 +104,7 @@ type meshCmd struct {
 func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong, error) {
 	return kong.New(c, append([]kong.Option{
 		kong.Name("waybill"), kong.Description(description), kong.Vars{"version": "waybill " + version + ", wire " + protocol.Version},
+		cmdline.TypedValues(), cmdline.Words[wire.Role](), cmdline.Words[protocol.ExecutionState](), cmdline.Words[completionFlag](),
 		kong.ExplicitGroups(commandGroups), kong.PostBuild(addLongHelp), kong.Help(printHelp),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, FlagsLast: true}),
 	}, options...)...)

@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type scheduleCmd struct {
@@ -54,6 +55,7 @@ func (c *scheduleAddCmd) Run(a *app) error {
 		Start: c.Start, Payload: data, Headers: headers, SkipIfPending: c.SkipIfPending,
 		Ending: run.Ending, DeadlineMs: run.DeadlineMs, ResumableMs: run.ResumableMs, RetentionMs: run.RetentionMs,
 	}
+	q.Canonicalize()
 	return callAndShow(a, wire.OpScheduleAdd, q, func(a *app, reply *wire.ScheduleAddReply) {
 		s, state := &reply.Schedule, "is unchanged"
 		if reply.Changed {
@@ -116,7 +118,7 @@ func formatTick(s *wire.Schedule, tick time.Time) string {
 	if tick.IsZero() {
 		return "-"
 	}
-	if zone, err := time.LoadLocation(s.TimeZone); err == nil {
+	if zone, err := typed.ParseZone(s.TimeZone); err == nil {
 		tick = tick.In(zone)
 	}
 	return tick.Format(time.RFC3339)

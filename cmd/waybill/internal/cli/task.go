@@ -77,8 +77,8 @@ func (c *taskCancelCmd) Run(a *app) error { return c.apply(a, wire.OpTaskCancel)
 type taskResumeCmd struct {
 	taskID
 
-	Rate      *float64 `help:"Change the rate to this many messages per second." placeholder:"N"`
-	MaxFailed *int     `help:"Change the percentage of redriven messages that may fail again before the task pauses; 100 never pauses." placeholder:"PERCENT"`
+	Rate      *float64 `help:"Change the rate to this many messages per second, or to a rate such as 100/1m." placeholder:"RATE" type:"per-second"`
+	MaxFailed *int     `type:"percent" help:"Change the percentage of redriven messages that may fail again before the task pauses; 100 never pauses." placeholder:"PERCENT"`
 }
 
 func (c *taskResumeCmd) Run(a *app) error {
@@ -135,7 +135,7 @@ func printTask(a *app, t *wire.Task) {
 	line(t.Kind == wire.TaskRedrive, "failed again", "%v", count(t.FailedAgain))
 	line(t.MaxFailedPercent > 0, "max failed", "%d%%", t.MaxFailedPercent)
 	line(t.Limit > 0, "limit", "%v", count(t.Limit))
-	line(t.Rate > 0, "rate", "%v per second", t.Rate)
+	line(t.Rate > 0, "rate", "%v/s", t.Rate)
 	line(true, "started", "%s by %s", t.CreatedAt.Format(time.RFC3339), cmp.Or(t.Actor, unknown))
 	line(true, "updated", "%s", t.UpdatedAt.Format(time.RFC3339))
 }

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type userLimitsCmd struct {
@@ -49,11 +49,11 @@ func parseLimits(args []string) (wire.Limits, error) {
 	limits := wire.Limits{}
 	for _, arg := range args {
 		name, text, _ := strings.Cut(arg, "=")
-		value, err := strconv.Atoi(text)
+		value, err := typed.ParseInt(text)
 		if _, repeated := limits[wire.Limit(name)]; err != nil || repeated {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %.64q: give each limit once, as LIMIT=N, such as workers=5000", arg)
 		}
-		limits[wire.Limit(name)] = value
+		limits[wire.Limit(name)] = int(value)
 	}
 	return limits, nil
 }

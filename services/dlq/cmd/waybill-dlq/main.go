@@ -7,6 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/waybill-mq/waybill/internal/cmdline"
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
 	"github.com/waybill-mq/waybill/services/dlq"
@@ -23,7 +24,7 @@ type flags struct {
 func main() {
 	version = daemon.Version(version)
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-dlq"), kong.Description("Store dead letters until they are redriven or discarded."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, cmdline.TypedValues(), kong.Name("waybill-dlq"), kong.Description("Store dead letters until they are redriven or discarded."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("dlq", version, &f.Flags, os.Stderr, f.service))
 }
 

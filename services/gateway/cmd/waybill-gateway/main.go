@@ -11,6 +11,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/waybill-mq/waybill/internal/cmdline"
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
@@ -39,7 +40,7 @@ type flags struct {
 func main() {
 	version = daemon.Version(version)
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-gateway"), kong.Description("Serve the HTTP API, health checks and metrics, and deliver webhooks."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, cmdline.TypedValues(), kong.Name("waybill-gateway"), kong.Description("Serve the HTTP API, health checks and metrics, and deliver webhooks."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("gateway", version, &f.Flags, os.Stderr, f.service))
 }
 

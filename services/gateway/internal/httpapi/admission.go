@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // inputMetadata is the key in huma.Operation.Metadata of the operation's input type.
@@ -36,7 +37,7 @@ func admitRequests(api huma.API) func(huma.Context, func(huma.Context)) {
 			user = caller.Name
 		}
 		ticket, err := budget.Enter(op.OperationID, user, 0)
-		request := &admittedRequest{humaContext: ctx, ctx: mesh.WithTicket(ctx.Context(), ticket), ticket: ticket}
+		request := &admittedRequest{humaContext: ctx, ctx: mesh.WithTicket(ctx.Context(), ticket), ticket: ticket, schemas: api.OpenAPI().Components.Schemas}
 		if err == nil {
 			defer ticket.Leave()
 			if body, isJSON := input.FieldByName("Body"); isJSON {
@@ -57,10 +58,11 @@ func admitRequests(api huma.API) func(huma.Context, func(huma.Context)) {
 type admittedRequest struct {
 	humaContext
 
-	ctx    context.Context //nolint:containedctx // huma.Context requires it
-	ticket *admission.Ticket
-	unread reflect.Type // of the JSON body, until that has been measured
-	body   io.Reader
+	ctx     context.Context //nolint:containedctx // huma.Context requires it
+	ticket  *admission.Ticket
+	schemas huma.Registry
+	unread  reflect.Type // of the JSON body, until that has been measured
+	body    io.Reader
 }
 
 func (r *admittedRequest) run(structure int64) error {
@@ -86,8 +88,8 @@ func (r *admittedRequest) BodyReader() io.Reader {
 	return r
 }
 
-// Read returns the JSON body once the request may run, or else a *Problem. The middleware cannot read the body itself,
-// because huma then sets a read deadline, which would cancel a request that has no more input.
+// Read returns the JSON body, rewritten by parseBody, once the request may run, or else a *Problem. The middleware cannot
+// read the body itself, because huma then sets a read deadline, which would cancel a request that has no more input.
 func (r *admittedRequest) Read(p []byte) (int, error) {
 	if r.unread != nil {
 		limit := r.Operation().MaxBodyBytes
@@ -95,12 +97,22 @@ func (r *admittedRequest) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
+		isComplete := int64(len(data)) < limit // otherwise huma must read the whole limit to report it
+		if isComplete {
+			data = typed.TrimBOM(data)
+		}
 		structure, err := admission.Measure(data, r.unread)
 		if err == nil {
 			err = r.run(structure)
 		}
 		if err != nil {
 			return 0, problemOf(err)
+		}
+		if isComplete {
+			var problem *Problem
+			if data, problem = parseBody(r.schemas, r.Operation(), data); problem != nil {
+				return 0, problem
+			}
 		}
 		r.unread, r.body = nil, io.MultiReader(bytes.NewReader(data)) // which drops data at its end
 	}

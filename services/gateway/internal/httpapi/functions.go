@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 type functionsInput struct {
@@ -64,6 +65,9 @@ func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*func
 
 // call calls a function that checkCall has permitted. Built-in functions run as the request's user.
 func (s *publishAPI) call(ctx context.Context, f clientwire.FunctionSpec, input []byte) ([]byte, error) {
+	if f.IsReserved() { // the input is JSON for the mesh, not a payload
+		input = typed.TrimBOM(input)
+	}
 	user := callerOf(ctx)
 	if user == nil {
 		return s.client.Call(ctx, f.Namespace, f.ID, input)

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 	"github.com/waybill-mq/waybill/services/gateway/internal/console"
 )
 
@@ -168,5 +169,5 @@ func bearerToken(r *http.Request) string {
 	if !strings.EqualFold(scheme, "Bearer") {
 		return ""
 	}
-	return strings.TrimSpace(token)
+	return typed.TrimSecret(strings.TrimSpace(token))
 }

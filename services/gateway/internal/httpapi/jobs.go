@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // JobQueue is the path parameter that identifies a named queue.
@@ -65,6 +66,7 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{queuesTag},
 		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Without application, a named queue requires the role worker, and any other queue the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
+		clientwire.CanonicalizeOptions(in.Body)
 		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body, Application: in.Application}
 	})
 	addCall(api, s.nc, wire.OpQueueOptions, huma.Operation{
@@ -88,6 +90,7 @@ func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*re
 	if err := scope.CheckQueue(in.Queue); err != nil {
 		return nil, err
 	}
+	clientwire.CanonicalizeOptions(in.Body)
 	return respond(mesh.Call(ctx, s.nc, wire.OpDefine, protocol.DefineRequest{Queue: in.Queue, Options: in.Body}))
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 )
 
@@ -83,7 +84,10 @@ func (in *Publication) Resolve(ctx huma.Context) []error {
 
 func (in *Publication) message(to client.Destination) (client.Message, error) {
 	at, err := parseTime(in.DeliverAt)
-	if in.ExpiresAt != "" { // the router validates it
+	if in.ExpiresAt != "" { // the router checks its range
+		if _, err := typed.ParseTime(in.ExpiresAt); err != nil {
+			return client.Message{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: %v", protocol.HeaderExpiresAt, in.ExpiresAt, err)
+		}
 		in.headers[protocol.HeaderExpiresAt] = in.ExpiresAt
 	}
 	return withOnceKey(in.OnceKey, client.Message{

@@ -39,6 +39,7 @@ func registerSchedules(api huma.API, nc *nats.Conn) {
 			"A named queue also needs `function`. Payloads are in base64. " +
 			"Repeating a request changes nothing, and `changed` is then false.",
 	}, func(in *addScheduleInput) wire.ScheduleAddRequest {
+		in.Body.Canonicalize()
 		return wire.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}
 	})
 	addOperation(api, wire.OpScheduleRemove.Role, huma.Operation{

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // SelectorQuery holds the query parameters that select dead letters. A request body has a
@@ -28,7 +29,7 @@ type SelectorQuery struct {
 func (q *SelectorQuery) selector() (wire.DLQSelector, error) {
 	return admin.ResolveSelector(wire.DLQSelector{
 		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
-		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: []byte(q.Filter),
+		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: typed.TrimBOM([]byte(q.Filter)),
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 const (
@@ -46,7 +47,7 @@ func readFollowUps(body io.Reader, accept func(*emit.Message) error) (protocol.O
 // decodeFollowUps decodes one message at a time, because a slice of many tiny ones would be far larger than data.
 func decodeFollowUps(data []byte, accept func(*emit.Message) error) error {
 	malformed := protocol.Errorf(protocol.CodeInvalidArgs, `invalid follow-ups: the body must be the JSON object {"emit": [...]} without other fields`)
-	d := json.NewDecoder(bytes.NewReader(data))
+	d := json.NewDecoder(bytes.NewReader(typed.TrimBOM(data)))
 	d.DisallowUnknownFields()
 	if !readTokens(d, json.Delim('{'), "emit", json.Delim('[')) {
 		return malformed

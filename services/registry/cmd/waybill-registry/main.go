@@ -9,6 +9,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/waybill-mq/waybill/internal/cmdline"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
@@ -30,7 +31,7 @@ type flags struct {
 func main() {
 	version = daemon.Version(version)
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-registry"), kong.Description("Track workers and their subscriptions, and store the mesh's configuration."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, cmdline.TypedValues(), kong.Name("waybill-registry"), kong.Description("Track workers and their subscriptions, and store the mesh's configuration."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("registry", version, &f.Flags, os.Stderr, f.service))
 }
 

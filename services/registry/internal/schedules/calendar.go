@@ -8,6 +8,7 @@ import (
 	_ "time/tzdata" // container images and Windows have no zone database
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 const (
@@ -28,9 +29,9 @@ type calendar struct {
 
 // parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
 func parseCalendar(text, zoneName string) (*calendar, error) {
-	zone, err := time.LoadLocation(zoneName)
-	if err != nil || zoneName == "Local" || zoneName == "localtime" { // the local zone can differ between registries
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q (--time-zone): use an IANA name such as Europe/Berlin or UTC", zoneName)
+	zone, err := typed.ParseZone(zoneName)
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q (--time-zone): %v", zoneName, err)
 	}
 	wall, err := parseExpression(text)
 	if err != nil {

@@ -31,9 +31,9 @@ func checkName(name string) error {
 
 // normalize validates a definition and rewrites it with its defaults and full names.
 func normalize(s *wire.ScheduleSpec) error {
-	s.Cron, s.TimeZone = strings.Join(strings.Fields(s.Cron), " "), cmp.Or(s.TimeZone, "UTC")
+	s.Canonicalize()
 	_, err := parseCalendar(s.Cron, s.TimeZone)
-	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s.Headers)))
+	return cmp.Or(checkName(s.Name), checkAmbiguity(s.Cron), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s.Headers)))
 }
 
 // inFlag adds the CLI flag that has caused err to its message. It returns nil if err is nil.

@@ -42,7 +42,7 @@ func (s *suite) expiryOfEveryKind() {
 	}
 	ids := make([]string, len(workers))
 	for i, w := range workers {
-		ids[i] = publish(i, "1", protocol.HeaderExpiresAt, "1000")
+		ids[i] = publish(i, "1", protocol.HeaderExpiresAt, "1970-01-01T00:00:01Z")
 		publish(i, "2", protocol.HeaderTTL, "3600000")
 		w.expectInOrder("2")
 		s.awaitUnstartedExpiry(queues[i], 1)
@@ -67,7 +67,7 @@ func (s *suite) expiryOfEveryKind() {
 	equal(s, "expiry of a scheduled message", d.Header.Get(protocol.HeaderExpiresAt), strconv.FormatInt(due+1, 10))
 	d.end(protocol.Acknowledged)
 
-	_, refused := s.tryPublish(subjects[0], nil, nats.Header{protocol.HeaderExpiresAt: {"1000"}, protocol.HeaderDelayMs: {"1000"}})
+	_, refused := s.tryPublish(subjects[0], nil, nats.Header{protocol.HeaderExpiresAt: {"1970-01-01T00:00:01Z"}, protocol.HeaderDelayMs: {"1000"}})
 	if refused == nil || refused.Code != protocol.CodeInvalidArgs {
 		s.Errorf("expiry before the due time: got %v, want INVALID_ARGS", refused)
 	}

@@ -127,7 +127,7 @@ func (s *suite) droppedItemsFail() {
 	if s.Broker != protocol.BrokerBuiltin {
 		s.worker(s.on("expired")) // a message on a remote broker expires when the router receives it
 	}
-	s.publish("expired", nil, protocol.HeaderExpiresAt, "1000")
+	s.publish("expired", nil, protocol.HeaderExpiresAt, "1970-01-01T00:00:01Z")
 	cancel := wire.CancelRequest{MessageID: s.publish("cancelled", nil).MessageID, Queue: scope.ScopedName(s.execution, "cancelled")}
 	if !s.Capabilities.ReadyAdmin {
 		running := s.worker(s.on("cancelled")).next()

@@ -55,7 +55,7 @@ func (s *suite) scheduled() {
 func (s *suite) scheduledPast() {
 	w := s.worker(s.on("r"))
 	for _, header := range [][2]string{
-		{protocol.HeaderDelayMs, "0"}, {protocol.HeaderDeliverAt, "1"}, {protocol.HeaderDeliverAt, "1999-12-31T23:59:59+01:00"},
+		{protocol.HeaderDelayMs, "0"}, {protocol.HeaderDeliverAt, "0"}, {protocol.HeaderDeliverAt, "1999-12-31T23:59:59+01:00"},
 	} {
 		ack := s.publish("r", nil, header[0], header[1])
 		d := w.next()
@@ -70,7 +70,7 @@ func (s *suite) scheduleRefused() {
 	ahead := time.Now().Add(protocol.MaxSchedule + time.Hour)
 	subject := clientwire.PublishQueueSubject(s.execution, "r")
 	for _, h := range []nats.Header{
-		{protocol.HeaderDelayMs: {"-1"}}, {protocol.HeaderDelayMs: {"+5"}}, {protocol.HeaderDeliverAt: {"+1"}}, {protocol.HeaderDelayMs: {"1.5"}}, {protocol.HeaderDelayMs: {"5s"}}, {protocol.HeaderDelayMs: {""}},
+		{protocol.HeaderDelayMs: {"-1"}}, {protocol.HeaderDeliverAt: {"1898856000"}}, {protocol.HeaderDeliverAt: {"+1"}}, {protocol.HeaderDelayMs: {"1.5"}}, {protocol.HeaderDelayMs: {"1M"}}, {protocol.HeaderDelayMs: {""}},
 		{protocol.HeaderDelayMs: {"9223372036854775807"}}, {protocol.HeaderDelayMs: {"9999999999999999999"}},
 		{protocol.HeaderDeliverAt: {""}}, {protocol.HeaderDeliverAt: {"tomorrow"}}, {protocol.HeaderDeliverAt: {"2030-01-02T03:04:05"}},
 		{protocol.HeaderDeliverAt: {"2030-01-02"}}, {protocol.HeaderDeliverAt: {ahead.Format(time.RFC3339)}},

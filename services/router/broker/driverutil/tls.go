@@ -9,12 +9,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"strings"
 	"sync"
 
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 // tlsOptions holds the options that name TLS files.
@@ -51,7 +51,7 @@ func loadTLSFiles(o tlsOptions, log *slog.Logger) (f *TLSFiles, err error) {
 		}
 	}
 	if o.CAFile != "" {
-		if f.caText, err = os.ReadFile(o.CAFile); err != nil {
+		if f.caText, err = typed.ReadFile(o.CAFile); err != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read ca_file on the router's host: %v", err)
 		}
 		if !f.trust(f.caText) {
@@ -82,7 +82,7 @@ func (f *TLSFiles) currentRoots() *x509.CertPool {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	text, err := os.ReadFile(f.CAFile)
+	text, err := typed.ReadFile(f.CAFile)
 	if bytes.Equal(text, f.caText) {
 		return f.roots
 	}
