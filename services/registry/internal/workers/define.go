@@ -68,8 +68,10 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}
 	defined, _ := patch.WithResets().Apply(doc.defined()) // patchOptions has validated the patch
-	doc.Definition = new(wire.NormalizeOptions(defined, kindOf(queue)))
-	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed {
+	defined = wire.NormalizeOptions(defined, kindOf(queue))
+	isRedefined := defined != doc.defined() // also to the value that a subscriber has set
+	doc.Definition = &defined
+	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed || isRedefined {
 		if err := d.store.putPolicy(ctx, queue, doc, revision); err != nil {
 			return reply, err
 		}
@@ -126,7 +128,7 @@ func checkSubscribers(cache *workerCache, queue string, next protocol.QueueOptio
 	for _, sub := range cache.subscribers(queue) {
 		orderings = append(orderings, sub.Ordering())
 		if wire.OptionsConflict(next, sub.QueueOptions) {
-			warnings = []string{fmt.Sprintf("a subscriber sets (%s): it keeps its own retry options and timeout, and sets the others again when it restarts; remove them from the worker", sub.Describe())}
+			warnings = []string{fmt.Sprintf("a subscriber sets (%s): it keeps its own retry options and timeout, and the definition overrides the others", sub.Describe())}
 		}
 	}
 	for _, held := range orderings {

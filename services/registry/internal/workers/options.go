@@ -68,8 +68,8 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 	return conflicts
 }
 
-// merge stores the options that sub sets and copies the result to sub.Stored. It returns kvdoc.ErrConflict if
-// another registration changed the queue's record first.
+// merge stores the options that sub sets, except those that are defined, and copies the result to sub.Stored. It returns
+// kvdoc.ErrConflict if another registration changed the queue's record first.
 func (m optionMerger) merge(ctx context.Context, sub *wire.Subscription) error {
 	if sub.Kind == protocol.KindListen { // a non-durable subscriber's queue is private, so its options are not stored
 		sub.Stored = wire.StoredOptions{QueueOptions: sub.Shared(), UpdatedAt: sub.Since}
@@ -93,7 +93,7 @@ func (m optionMerger) merge(ctx context.Context, sub *wire.Subscription) error {
 	if err != nil {
 		return err
 	}
-	changed := doc.update(doc.Options.Merge(sub.Shared()), doc.Options.Defined)
+	changed := doc.update(doc.Options.Merge(sub.Shared()).Merge(doc.defined()), doc.Options.Defined)
 	if sub.Stored = doc.Options; !changed && !reserved {
 		return nil
 	}
