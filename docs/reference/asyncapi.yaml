@@ -786,7 +786,7 @@ components:
       required: [name, uptime_ms]
       properties:
         name: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}
-        uptime_ms: {type: integer, minimum: 0, description: "The time since the worker started. The live worker that started last applies."}
+        uptime_ms: {type: integer, minimum: 0, description: "The time since the worker started. A set of options is as old as its first worker, and the newest applies."}
         concurrency: {type: integer, minimum: 0, maximum: 65536, description: "The handlers that the worker runs at once, for all stages and functions. With 0, only their own limits apply."}
         queues: {type: object, description: "Complete queue options by APPLICATION.NAME or */APPLICATION.NAME. An omitted option has its default."}
 

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"reflect"
 	"strings"
 	"time"
 
@@ -24,14 +25,20 @@ type Declaration struct {
 	// Worker names the worker that first declared these options. It is empty if a producer has created the named
 	// queue, or if the stage held messages before its first worker.
 	Worker string `json:"worker,omitempty"`
-	// Declared differs from Applied while stored messages prevent a change.
+	// Declared differs from Applied while stored messages prevent a change, which they do only below format.KeptDeclarations.
 	Declared  protocol.QueueOptions `json:"declared"`
 	Applied   protocol.QueueOptions `json:"applied"`
 	UpdatedAt time.Time             `json:"updated_at"`
 	// Fenced makes the routers refuse publishes, so that the queue stays empty while a registry counts its messages. Only
 	// a pending declaration has it. Any registry ends the fence, and applies the change if the queue is empty.
 	Fenced bool `json:"fenced,omitempty"`
+	// Versions orders the sets of options that workers have declared recently. It maps a hash of each set to the
+	// Declarer.StartedAt of its first worker, in Unix microseconds. It needs format.KeptDeclarations, and is replaced, never modified.
+	Versions map[string]int64 `json:"versions,omitempty"`
 }
+
+// Equal reports whether d and other have the same fields.
+func (d Declaration) Equal(other Declaration) bool { return reflect.DeepEqual(d, other) }
 
 // IsPending reports whether a part of the declaration waits for the queue to be empty.
 func (d Declaration) IsPending() bool { return d.Declared != d.Applied }
@@ -75,6 +82,14 @@ func OverrideDeclared(declared, overrides protocol.QueueOptions) protocol.QueueO
 		o.BackoffMs = o.BackoffMaxMs
 	}
 	return o
+}
+
+// Regroups reports whether a change turns FIFO order on or off, or forms the groups of a FIFO queue differently.
+func Regroups(before, after protocol.QueueOptions) bool {
+	if before.Type != protocol.TypeFIFO && after.Type != protocol.TypeFIFO {
+		return false
+	}
+	return before.Type != after.Type || before.GroupField != after.GroupField || before.Serial.Value != after.Serial.Value
 }
 
 // VerbAwaitDefinitions waits until a router shard applies the named queues and stages of a configuration revision, or of

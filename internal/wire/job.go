@@ -89,6 +89,8 @@ type ShardDefineRequest struct {
 	Purge   bool                   `json:"purge,omitempty"`
 	// Check returns the reply without changing anything.
 	Check bool `json:"check,omitempty"`
+	// DefinesOrder is set if the ordering is an operator's and not an application's. It then applies to all jobs at once.
+	DefinesOrder bool `json:"defines_order,omitempty"`
 	// Revision orders definitions. It is 0 for a definition that is not stored.
 	Revision uint64 `json:"revision,omitempty"`
 }

@@ -48,7 +48,7 @@ type Job[A any] struct{ *ResultJob[A, NoResult] }
 // NewJob declares a job, whose function id in the mesh is APPLICATION.NAME. A must be a struct or map. If owner is an
 // App, the job has its own queue with that name and with opts. If owner is a Queue, opts must be empty.
 //
-// The options of the worker that started last apply, unless an operator has overridden them. An omitted option has its
+// The newest options among the live workers apply, unless an operator has overridden them. An omitted option has its
 // default. A producer's options apply only if the queue does not exist yet.
 func NewJob[A any](owner JobOwner, name string, opts ...client.QueueOption) *Job[A] {
 	return &Job[A]{NewResultJob[A, NoResult](owner, name, opts...)}

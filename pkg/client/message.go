@@ -58,7 +58,8 @@ type Message struct {
 	DedupID string
 	// UniqueKey, at most protocol.MaxUniqueKey bytes, is held while the message is ready, delayed or in
 	// flight. Another publish with the same key to the same queue, or for the same function in a named
-	// queue, is then not stored: its Receipt has Duplicate, KeyHeld and the ID of the pending message.
+	// queue, is not stored while the message is ready or delayed: its Receipt has Duplicate, KeyHeld and the
+	// ID of that message. While the message is in flight, one publish is stored, and runs after it has finished.
 	// A topic returns INVALID_ARGS, and a remote broker UNSUPPORTED.
 	UniqueKey string
 	// Replace stores the message even if its UniqueKey is held, and discards the pending message. If

@@ -6,7 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// UniqueKey sets Message.UniqueKey, so that the queue has at most one pending message with this key.
+// UniqueKey sets Message.UniqueKey, so that the queue has at most one running and one waiting message with this key.
 // With an empty key, the publish returns INVALID_ARGS.
 func UniqueKey(key string) PublishOption {
 	return publishOption(func(m *Message) { m.UniqueKey, m.needsUniqueKey = key, true })

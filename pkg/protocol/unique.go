@@ -3,7 +3,8 @@ package protocol
 // Headers of a publish with a unique key. Their names are case-sensitive, and neither is delivered.
 const (
 	// HeaderUniqueKey is a key of at most MaxUniqueKey bytes that the message holds while it is pending:
-	// ready, delayed or in flight. Another publish with the same key is not stored during that time. A key
+	// ready, delayed or in flight. Another publish with the same key is not stored while the message is ready or
+	// delayed. While it is in flight, one is stored, and waits until the message has finished. A key
 	// applies to one queue, and for jobs to one function. Topics do not support it.
 	HeaderUniqueKey = "Waybill-Unique-Key"
 	// HeaderUniqueReplace is "true" to store the message and discard the one that holds its unique key.

@@ -183,7 +183,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
 		Applications: s.declared,
 	})
-	s.declared.Config, s.declared.Workers = s.config, s.workers
+	s.declared.Config, s.declared.Workers, s.declared.Gate = s.config, s.workers, s.gate
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked, ObserversOf: s.workers.ObserversOf}
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)

@@ -83,14 +83,14 @@ func (s *shop) send(n int) {
 	}
 }
 
-func (s *shop) checkGroups(field any, isPending bool) error {
+func (s *shop) checkGroups(field string) error {
 	for _, queue := range []string{shopQueue, shopStage} {
 		r, err := mesh.Call(meshtest.Context(s), s.admin, wire.OpQueueOptions, wire.OptionsRequest{Queue: queue})
 		if err != nil {
 			return err
 		}
-		if got := r.Options["group_field"]; got.Value != field || got.Pending != isPending {
-			return fmt.Errorf("%s: got the group field %+v, want %v and pending = %t", queue, got, field, isPending)
+		if got := r.Options["group_field"]; got.Value != field || got.Pending {
+			return fmt.Errorf("%s: got the group field %+v, want %v", queue, got, field)
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func (s *shop) checkGroups(field any, isPending bool) error {
 // settle waits until the group field applies and all messages are handled.
 func (s *shop) settle(field string) {
 	s.Helper()
-	s.await("the groups", func() error { return s.checkGroups(field, false) })
+	s.await("the groups", func() error { return s.checkGroups(field) })
 	s.await("the messages", func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -117,7 +117,7 @@ func TestDeclarations_FirstWorkerKeepsOrderOfEarlierMessages(t *testing.T) {
 		s.send(30)
 		s.deploy("a")
 		s.send(10)
-		s.must(s.checkGroups(nil, true))
+		s.must(s.checkGroups("a"))
 		s.settle("a")
 	})
 }
@@ -137,8 +137,8 @@ func TestDeclarations_RegroupingKeepsOrderAcrossFaults(t *testing.T) {
 			s.settle("b")
 			s.send(4)
 			rollBack := func() { s.background.Go(func() { newer.Close(s.Context()) }) }
-			if s.net.awaitWrite([]string{`"fenced":[`}, 0, time.Minute, rollBack) == nil {
-				s.Fatal("the rollback set no fence")
+			if s.net.awaitWrite([]string{"change/"}, 0, time.Minute, rollBack) == nil {
+				s.Fatal("no shard has stored the rollback")
 			}
 			time.Sleep(upTo(s.random, 20*latency))
 			inject()
@@ -157,7 +157,7 @@ func TestDeclarations_FleetStartsAndStopsAtOnce(t *testing.T) {
 		workers := make([]*client.Client, 50)
 		var all sync.WaitGroup
 		for i := range workers {
-			all.Go(func() { workers[i] = s.deploy([]string{"a", "b"}[i%2]) })
+			all.Go(func() { workers[i] = s.deploy([]string{"a", "n"}[i%2]) })
 			time.Sleep(latency)
 		}
 		time.Sleep(50 * latency)

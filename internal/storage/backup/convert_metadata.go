@@ -37,7 +37,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 	queue := rest[strings.LastIndexByte(rest, '\n')+1:] // the IDs of a broker and a message may precede it
 	q := queues[queue]
 	switch kind {
-	case "options", "paused", "bind", "missing", "cancelled", "retry-state":
+	case "options", "paused", "bind", "missing", "cancelled", "retry-state", "drain":
 	case "route-rate": // its key is hashed like the name of a queue
 	case "execution":
 		queue = scope.ScopedName(rest, "")
@@ -55,6 +55,12 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 		return c.moveExpiryHistory(value)
 	case "route-options":
 		return c.moveRouteOptions(key, value)
+	case "change":
+		if !wire.IsStage(rest) {
+			queue = scope.JobsQueue(rest)
+			break
+		}
+		fallthrough
 	case "stage", "fences":
 		c.putInAllRouters(key, value)
 		return nil

@@ -510,7 +510,7 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 	if fitsInEntry(m) {
 		e.flags |= flagMetaInMemory
 	}
-	if m.Group != 0 {
+	if m.Group != 0 && !e.flags.has(flagGroupOverride) { // the Owner may have regrouped e since m was staged
 		e.Group = m.Group
 		e.flags |= flagGroupOverride
 	}

@@ -13,6 +13,7 @@ import (
 const (
 	fieldUniqueKey   = 20
 	fieldUniqueScope = 21
+	fieldSuccessor   = 22
 )
 
 // UniqueKey is the key that a message holds while it is pending. The zero value means none.
@@ -45,4 +46,18 @@ func (m *Meta) UniqueKey() (k UniqueKey) {
 		}
 	}
 	return k
+}
+
+// MarkSuccessor records that the message waits for the earlier holder of its unique key instead of replacing it. It
+// needs format.UniqueSuccessors.
+func (m *Meta) MarkSuccessor() { m.Extra = pbwire.AppendUint(bytes.Clone(m.Extra), fieldSuccessor, 1) }
+
+// IsSuccessor reports whether MarkSuccessor was called.
+func (m *Meta) IsSuccessor() bool {
+	for f := pbwire.NewReader(m.Extra); f.Next(); {
+		if f.Num == fieldSuccessor {
+			return true
+		}
+	}
+	return false
 }

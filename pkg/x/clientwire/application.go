@@ -2,8 +2,8 @@ package clientwire
 
 import "github.com/waybill-mq/waybill/pkg/protocol"
 
-// Application is a worker's declaration of its application's queues. For each queue, the declaration of the live worker
-// that started last applies, and an operator's definition overrides it.
+// Application is a worker's declaration of its application's queues. For each queue, the newest options among the live
+// workers apply, and an operator's definition overrides them. Options are as old as the first worker that declared them.
 type Application struct {
 	// Name and a dot start the name of each of the application's routes and named queues.
 	Name string `json:"name"`

@@ -58,6 +58,8 @@ type Publish struct {
 	Slot ledger.DedupKey
 	// UniqueKey is nil unless the message has one. Only the builtin store supports it, and only for a queue.
 	UniqueKey *message.UniqueKey
+	// IsSuccessor marks a message that waits for the holder of its UniqueKey instead of replacing it.
+	IsSuccessor bool
 	// Segment identifies the period between two broker migrations of the queue in which the message
 	// was published, or is 0. RemoteStore.Segment later returns it.
 	Segment ledger.Key

@@ -145,7 +145,7 @@ func TestDeclarations_WithThreeRegistries(t *testing.T) {
 	for name, test := range map[string]func(application){
 		"newest": application.newestLiveWorkerApplies, "concurrent": application.concurrentWorkersConverge,
 		"deliveries": application.deliveriesUseDeclaration, "definition": application.definitionOverrides,
-		"pending": application.regroupingWaitsUntilEmpty, "producer": application.producerOnlyCreates,
+		"backlog": application.regroupingAppliesAtOnce, "producer": application.producerOnlyCreates,
 		"refusal": application.refusalChangesNothing,
 		"removal": application.operatorRemoves, "interrupted": application.interruptedRegistrationApplies,
 		"earlier": application.earlierDefaultOverrides, "override": application.overrideNeedsEmptyQueue,
@@ -163,7 +163,9 @@ func (a application) newestLiveWorkerApplies() {
 	a.register("v2", 1, `{"max_retries": 7}`)
 	a.expect("max_retries 7 declaration", "rate_limit <nil> default", "type concurrent default")
 	a.deregister("v1")
-	a.register("v1", 2, first)
+	if warnings := a.register("v1", 0, first); !strings.Contains(strings.Join(warnings, " "), "workers with newer options") {
+		a.Errorf("a restarted old worker got the warnings %q, want one about the newer options", warnings)
+	}
 	a.expect("max_retries 7 declaration")
 	a.deregister("v2")
 	a.await("max_retries 1 declaration", "rate_limit 1/1s declaration", "type fifo declaration")
@@ -214,30 +216,26 @@ func (a application) definitionOverrides() {
 	plain := clientwire.SubscriptionSpec{Ref: "r", AllExecutions: true, Route: a.name + ".s", QueueConcurrency: 2}
 	a.send(a.admin, clientwire.SubjectRegister, clientwire.RegisterRequest{WorkerID: "plain", Subscriptions: []clientwire.SubscriptionSpec{plain}}, "")
 	a.expectOf(a.stage, "queue_concurrency 2 subscriber", "max_retries 3 definition")
+	a.define(a.admin, "", `{"queue_concurrency": 2}`, "")
+	plain.QueueConcurrency = 5
+	a.send(a.admin, clientwire.SubjectRegister, clientwire.RegisterRequest{WorkerID: "other", Subscriptions: []clientwire.SubscriptionSpec{plain}}, "")
+	a.expectOf(a.stage, "queue_concurrency 2 definition")
 	a.define(a.admin, "", `{"max_retries": null, "type": null, "backoff_ms": null}`, "")
 	a.await("max_retries 6 declaration", "type fifo declaration", "on_dead_letter block declaration", "backoff_max_ms 2000 declaration")
 }
 
-func (a application) regroupingWaitsUntilEmpty() {
+func (a application) regroupingAppliesAtOnce() {
 	ctx, producer := meshtest.Context(a.T), connectSDK(a.T, a.m, a.m.Admin)
 	a.register("v1", 2, `{"type": "fifo", "group_field": "a"}`)
 	check(a.T, errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), []byte(`{"a": 1}`))))
 	check(a.T, errorOf(producer.Publish(ctx, client.Queue("run", a.name+".s"), []byte(`{"a": 1}`), client.Delay(time.Hour))))
-	warnings := a.register("v2", 1, `{"group_field": "b", "max_priority": 3, "max_retries": 9}`)
-	if got := strings.Join(warnings, "\n"); strings.Count(got, "is pending") != 2 {
-		a.Errorf("got the warnings %q, want two pending changes", got)
+	if warnings := a.register("v2", 1, `{"group_field": "b", "max_priority": 3, "max_retries": 9}`); len(warnings) > 0 {
+		a.Errorf("got the warnings %q, want none", warnings)
 	}
-	a.expect("type fifo declaration", "group_field a declaration", "max_retries 9 declaration")
-	if r := a.report(a.queue); r.Pending == "" || r.Options["max_priority"] != (wire.ReportedOption{Source: wire.SourceDefault, Declared: 3.0, Pending: true}) {
-		a.Errorf("got %+v, want a pending max_priority", r)
-	}
+	a.expect("type concurrent default", "group_field b declaration", "max_priority 3 declaration", "max_retries 9 declaration")
 	a.deregister("v1")
 	a.deregister("v2")
 	a.send(a.admin, wire.OpQueueRemove.Subject, wire.QueueRemoveRequest{Queue: a.stage}, protocol.CodeConflict)
-	for _, queue := range []string{"/jobs/" + a.queue, "/queue/run/" + a.name + ".s"} {
-		a.send(a.admin, wire.OpQueuePurge.Subject, map[string]any{"queue": queue, "delayed": true}, "")
-	}
-	a.await("type concurrent default", "group_field b declaration", "max_priority 3 declaration")
 	check(a.T, errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), []byte(`{}`))))
 }
 

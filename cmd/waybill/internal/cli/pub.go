@@ -37,7 +37,7 @@ type deliveryFlags struct {
 	Priority  uint8          `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
 	Delay     time.Duration  `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
 	At        time.Time      `help:"Deliver at this time, which needs a zone, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
-	UniqueKey string         `help:"Store nothing while a message with this key is ready, delayed or running. Not for topics." placeholder:"KEY"`
+	UniqueKey string         `help:"Store nothing while a message with this key is ready or delayed, and wait for one that is running. Not for topics." placeholder:"KEY"`
 	Replace   bool           `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
 	TTL       *time.Duration `name:"ttl" help:"Discard the message unless its first attempt starts within this time after it is due, such as 10m. Default: no expiry." xor:"expiry" placeholder:"TIME"`
 	ExpiresAt time.Time      `help:"Discard the message unless its first attempt starts by this time, in the form of --at." xor:"expiry" placeholder:"TIME"`

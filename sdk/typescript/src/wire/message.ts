@@ -89,8 +89,8 @@ export interface MessageOptions {
    */
   dedupId?: string | undefined;
   /**
-   * While a message with this key is ready, delayed or in flight, the publish is not stored; at most 256 bytes. Topics
-   * and remote brokers fail with UNSUPPORTED.
+   * The publish is not stored while a message with this key waits, and waits for one that runs; at most 256 bytes.
+   * Topics and remote brokers fail with UNSUPPORTED.
    */
   uniqueKey?: string | undefined;
   /** Stores the message even if its `uniqueKey` is held, and discards the pending one. With a delay, this debounces. */

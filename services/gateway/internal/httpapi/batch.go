@@ -28,7 +28,7 @@ type Envelope struct {
 	ExpiresAt     time.Time         `json:"expires_at,omitzero" doc:"Discards the message unless its first attempt starts by this time."`
 	Group         string            `json:"group,omitempty" minLength:"1" doc:"The message's group, for FIFO queues."`
 	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
-	UniqueKey     string            `json:"unique_key,omitempty" minLength:"1" doc:"While a message with this key is ready, delayed or in flight, nothing is stored and the receipt has key_held. Not for topics."`
+	UniqueKey     string            `json:"unique_key,omitempty" minLength:"1" doc:"While a message with this key is ready or delayed, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace       bool              `json:"replace,omitempty" doc:"Replace the pending message that has the same unique key."`
 	OnceKey       string            `json:"once_key,omitempty" minLength:"1" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
 }

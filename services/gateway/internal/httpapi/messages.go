@@ -42,7 +42,7 @@ type Publication struct {
 	ExpiresAt string `header:"Waybill-Expires-At" doc:"Discards the message unless its first attempt starts by this time, as RFC 3339 with a time zone or as Unix milliseconds."`
 	Group     string `header:"Waybill-Group" doc:"The message's group, for FIFO queues."`
 	Priority  int    `header:"Waybill-Priority" minimum:"0" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
-	UniqueKey string `header:"Waybill-Unique-Key" doc:"While a message with this key is ready, delayed or in flight, nothing is stored and the receipt has key_held. Not for topics."`
+	UniqueKey string `header:"Waybill-Unique-Key" doc:"While a message with this key is ready or delayed, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace   bool   `header:"Waybill-Unique-Replace" doc:"Replace the pending message that has the same unique key."`
 	OnceKey   string `header:"Waybill-Once-Key" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
 	RawBody   []byte

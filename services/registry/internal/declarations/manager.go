@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -39,6 +40,7 @@ const (
 type Manager struct {
 	Config  *meshconfig.Manager
 	Workers *workers.Directory
+	Gate    *format.Gate
 
 	shards    *fanout.Client
 	log       *slog.Logger
@@ -69,8 +71,11 @@ func (m *Manager) Run(ctx context.Context) {
 		case <-m.changed:
 		case <-retry:
 		}
+		if !m.keepsDeclarations() { // finalizing an upgrade sends no notification
+			retry = time.After(retryInterval)
+		}
 		applications := map[string]bool{}
-		for _, d := range newElection(m.Workers.CachedDeclarers()).outstanding(m.Config.Current().Declarations()) {
+		for _, d := range m.elect(m.Workers.CachedDeclarers(), m.Config.Current()).outstanding() {
 			applications[d.Application] = true
 		}
 		for name := range applications {
@@ -80,6 +85,12 @@ func (m *Manager) Run(ctx context.Context) {
 			retry = time.After(retryInterval)
 		}
 	}
+}
+
+func (m *Manager) keepsDeclarations() bool { return m.Gate.Require(format.KeptDeclarations) == nil }
+
+func (m *Manager) elect(declarers []*wire.Declarer, now *meshconfig.State) election {
+	return newElection(declarers, now.Declarations(), m.keepsDeclarations())
 }
 
 // Apply stores what an application's registered workers declare, and returns once the routers apply it.
@@ -101,7 +112,7 @@ func (m *Manager) reconcile(ctx context.Context, application string) (*meshconfi
 		if err != nil {
 			return err
 		}
-		wanted := newElection(declarers).outstanding(next)
+		wanted := m.elect(declarers, now).outstanding()
 		maps.DeleteFunc(wanted, func(_ string, d wire.Declaration) bool { return d.Application != application })
 		m.applyPossible(ctx, now, wanted, next)
 		return nil
@@ -118,11 +129,11 @@ func (m *Manager) update(ctx context.Context, creator *wire.User, change func(no
 		}
 		next := wire.Declarations{}
 		maps.Copy(next, now.Declarations())
-		if err := change(now, next); err != nil || maps.Equal(next, now.Declarations()) {
+		if err := change(now, next); err != nil || maps.EqualFunc(next, now.Declarations(), wire.Declaration.Equal) {
 			return now, err
 		}
 		for key, d := range next {
-			if d != now.Declarations()[key] {
+			if !d.Equal(now.Declarations()[key]) {
 				d.UpdatedAt = meshtime.Now()
 				next[key] = d
 			}
@@ -156,7 +167,7 @@ func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, want
 // applies if the queue is still empty behind the fence. A queue whose messages cannot be counted is not empty.
 func (m *Manager) advance(ctx context.Context, now *meshconfig.State, key string, d wire.Declaration) wire.Declaration {
 	isEmpty := func() bool { return m.Config.CheckEmpty(ctx, key, "") == nil }
-	d.Applied, d.Fenced = applicable(now, key, d.Declared), false
+	d.Applied, d.Fenced = m.applicable(now, key, d.Declared), false
 	switch {
 	case !d.IsPending():
 	case !now.Declarations()[key].Fenced:
@@ -169,9 +180,10 @@ func (m *Manager) advance(ctx context.Context, now *meshconfig.State, key string
 	return d
 }
 
-// applicable returns the part of a declaration that can apply even if its queue holds messages.
-func applicable(now *meshconfig.State, key string, declared protocol.QueueOptions) protocol.QueueOptions {
-	if !wire.IsStage(key) && !exists(now, key) { // a stage accepts messages before it is declared
+// applicable returns the part of a declaration that can apply even if its queue holds messages. That is all of it once
+// every router can revise stored messages.
+func (m *Manager) applicable(now *meshconfig.State, key string, declared protocol.QueueOptions) protocol.QueueOptions {
+	if m.keepsDeclarations() || !wire.IsStage(key) && !exists(now, key) { // a stage accepts messages before it is declared
 		return declared
 	}
 	return applicableWithBacklog(key, now.Declarations()[key], declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
@@ -188,7 +200,7 @@ func exists(now *meshconfig.State, key string) bool {
 func (m *Manager) confirm(ctx context.Context, now *meshconfig.State, application string) error {
 	confirmed := m.confirmed.Load()
 	for key, d := range now.Declarations() {
-		if d.Application == application && (confirmed == nil || confirmed.Declarations()[key] != d) {
+		if d.Application == application && (confirmed == nil || !confirmed.Declarations()[key].Equal(d)) {
 			return m.awaitRouters(ctx, now)
 		}
 	}

@@ -2,7 +2,6 @@ package declarations
 
 import (
 	"testing"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -17,17 +16,6 @@ func TestParse_RefusesInvalidConcurrency(t *testing.T) {
 		_, err := New(nil, nil).Parse(&clientwire.Application{Name: "shop", Concurrency: n}, "w", &wire.User{})
 		registrytest.WantError(t, err, protocol.CodeInvalidArgs, "concurrency")
 	}
-}
-
-func TestElection_OutstandingHasOnlyChanges(t *testing.T) {
-	worker := func(name string, started int64, key string, retries int) *wire.Declarer {
-		return &wire.Declarer{Worker: name, StartedAt: time.Unix(started, 0), Queues: map[string]options{key: {MaxRetries: retries}}}
-	}
-	one := wire.Declaration{Worker: "gone", Declared: options{MaxRetries: 1}, Applied: options{MaxRetries: 1}}
-	e := newElection([]*wire.Declarer{worker("newest", 3, "*/a.t", 3), worker("replica", 2, "*/a.s", 1), worker("old", 1, "*/a.s", 2)})
-	got := e.outstanding(wire.Declarations{"*/a.s": one, "*/a.t": one, "a.idle": one})
-	newest := wire.Declaration{Worker: "newest", Declared: options{MaxRetries: 3}}
-	registrytest.Equal(t, "outstanding", got, wire.Declarations{"*/a.t": newest})
 }
 
 func TestApplicableWithBacklog_KeepsOrderOfStoredMessages(t *testing.T) {

@@ -33,7 +33,7 @@ func (m *Manager) Report(ctx context.Context, q wire.OptionsRequest) (report wir
 	key := wire.DeclarationKey(report.Queue)
 	d := now.Declarations()[key]
 	report.Application, report.Worker = d.Application, d.Worker
-	if newest, found := newElection(workers).winner(key); found && newest.Declared == d.Declared {
+	if newest, found := m.elect(workers, now).winner(key); found && newest.Declared == d.Declared {
 		report.Worker = newest.Worker
 	}
 	if d.IsPending() {
@@ -83,7 +83,8 @@ func (s optionSources) add(source wire.OptionSource, o protocol.QueueOptions) {
 	}
 }
 
-// addStored adds the stored options of a route or an observer's queue. A subscriber can overwrite a defined value.
+// addStored adds the stored options of a route or an observer's queue. In a record of format level 6, a subscriber may have overwritten
+// a defined value.
 func (s optionSources) addStored(all, defined protocol.QueueOptions) {
 	s.add(wire.SourceSubscriber, all)
 	values := valuesOf(all)

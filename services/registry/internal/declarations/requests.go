@@ -3,6 +3,7 @@ package declarations
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -22,14 +23,15 @@ func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) 
 		return err
 	}
 	_, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
+		alone := m.elect([]*wire.Declarer{w}, now)
 		for key, o := range w.Queues {
 			if _, found := next[key]; found {
 				continue
 			}
-			d := wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: o, Applied: applicable(now, key, o)}
-			if exists(now, key) { // Apply decides whether this worker changes the options
-				current := now.Declarations()[key]
-				d.Worker, d.Declared, d.Applied = current.Worker, current.Applied, current.Applied
+			d, _ := alone.winner(key)
+			d.Applied = m.applicable(now, key, o)
+			if exists(now, key) { // Apply decides whether this worker changes the options of a defined queue
+				d = wire.Declaration{Application: w.Application}
 			}
 			next[key] = d
 		}
@@ -91,7 +93,7 @@ func (m *Manager) CheckOverride(ctx context.Context, queue string, before, after
 	}
 	d, isDeclared := now.Declarations()[wire.DeclarationKey(queue)]
 	next := wire.OverrideDeclared(d.Applied, after)
-	if !isDeclared || next.Type != protocol.TypeFIFO || !regroups(wire.OverrideDeclared(d.Applied, before), next) {
+	if !isDeclared || next.Type != protocol.TypeFIFO || !wire.Regroups(wire.OverrideDeclared(d.Applied, before), next) {
 		return nil
 	}
 	return m.Config.CheckEmpty(ctx, strings.TrimPrefix(queue, scope.QueuePrefix), "they keep their groups, so wait until they finish before changing type, group_field or serial")
@@ -128,6 +130,9 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 		d := now.Declarations()[key]
 		if d.IsPending() {
 			warnings = append(warnings, describePending(key, d))
+		}
+		if d.Declared != w.Queues[key] {
+			warnings = append(warnings, fmt.Sprintf("%s: this worker's options do not apply until the workers with newer options, such as %q, have stopped", key, d.Worker))
 		}
 		for _, text := range wire.OptionWarnings(w.Queues[key]) {
 			warnings = append(warnings, key+": "+text)

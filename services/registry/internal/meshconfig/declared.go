@@ -159,7 +159,7 @@ func (m *Manager) CheckRoom(now *State, w *wire.Declarer, user *wire.User) error
 
 // declaredSize estimates the stored bytes of a declaration. The record holds the key and the options twice.
 func declaredSize(key string, o protocol.QueueOptions) int64 {
-	const namesAndTime = 300
+	const namesAndTime = 300 // with all of its Versions, it has 200 bytes more, for which the limit of a quarter leaves room
 	return namesAndTime + 2*(int64(len(key))+encodedSize(o))
 }
 

@@ -171,7 +171,9 @@ func (m *Manager) confirmDefinitions(ctx context.Context, edit *editResult, purg
 }
 
 func (m *Manager) confirmDefinition(ctx context.Context, now *State, queue string, purge bool) (discarded int64, err error) {
-	reply, err := m.shards.Define(ctx, wire.ShardDefineRequest{Queue: queue, Options: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
+	reply, err := m.shards.Define(ctx, wire.ShardDefineRequest{
+		Queue: queue, Options: now.Definition(queue), Purge: purge, Revision: now.doc.revision, DefinesOrder: now.Defines(queue, "type") || !now.isDeclared(queue),
+	})
 	if err != nil || !purge || now.Definition(queue) != nil {
 		return reply.Discarded, err
 	}

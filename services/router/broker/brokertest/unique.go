@@ -67,7 +67,7 @@ func (s *suite) slowRetryWorker() *worker {
 	return s.worker(spec)
 }
 
-// uniqueHeldWhilePending checks that a message holds its key in every state until it is acknowledged.
+// uniqueHeldWhilePending checks that a message holds its key in every state in which it waits.
 func (s *suite) uniqueHeldWhilePending() {
 	if !s.Capabilities.UniqueKeys {
 		s.expectUnsupportedHeader(protocol.HeaderUniqueKey, "k")
@@ -81,7 +81,6 @@ func (s *suite) uniqueHeldWhilePending() {
 	w := s.slowRetryWorker()
 	d := w.next()
 	equal(s, "delivered key", d.Header.Get(protocol.HeaderUniqueKey), "")
-	s.wantKeyHeld("in flight", id)
 	d.end(protocol.Failed)
 	s.awaitOnlyDelayed()
 	s.wantKeyHeld("in backoff", id)
@@ -92,8 +91,47 @@ func (s *suite) uniqueHeldWhilePending() {
 	s.awaitEmpty("r", 0)
 	s.takeKey("acknowledged")
 	s.await("r", "the counters", func(q wire.QueueInfo) bool {
-		return q.Counters[wire.CountPublished] == 2 && q.Counters[wire.CountDeduplicated] == 4
+		return q.Counters[wire.CountPublished] == 2 && q.Counters[wire.CountDeduplicated] == 3
 	})
+}
+
+// uniqueSuccessor checks that one publish is stored while the holder of its key runs, and waits until the holder has
+// finished, including its retries and a restart.
+func (s *suite) uniqueSuccessor() {
+	if !s.Capabilities.UniqueKeys {
+		return
+	}
+	w := s.slowRetryWorker()
+	first := s.takeKey("1")
+	running := w.next()
+	second := s.takeKey("2")
+	s.wantKeyHeld("behind a running message", second)
+	s.publish("r", []byte("other"))
+	w.expectInOrder("other")
+	running.end(protocol.Failed)
+	s.await("r", "the backoff", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InFlight == 0 })
+	s.Restart(s.T)
+	s.wantKeyHeld("behind a message in backoff", second)
+	s.releaseDelayed(first)
+	w.expect("1").end(protocol.Acknowledged)
+	w.expectInOrder("2")
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 0)
+}
+
+// uniqueSuccessorFIFO checks that a successor does not stop the retry of its predecessor in the same FIFO group.
+func (s *suite) uniqueSuccessorFIFO() {
+	if !s.Capabilities.UniqueKeys {
+		return
+	}
+	w := s.worker(s.fifo("r"))
+	s.takeKey("1")
+	running := w.next()
+	s.publish("r", []byte("other"))
+	s.takeKey("2")
+	running.end(protocol.Failed)
+	w.expect("1").end(protocol.Acknowledged)
+	w.expectInOrder("other", "2")
+	s.awaitEmpty("r", 0)
 }
 
 // uniqueReleased checks the other ways in which a message releases its key.
@@ -135,8 +173,12 @@ func (s *suite) uniqueRedrive() {
 		reply := mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, all)
 		equal(s, "redriven and refused", [...]int64{reply.Count, reply.Refused}, [...]int64{1, dead})
 		d := w.next()
-		s.wantKeyHeld("redriven", id)
+		equal(s, "redriven", d.id(), id)
+		s.takeKey("successor")
+		s.publish("r", []byte("other"))
+		w.expectInOrder("other")
 		d.end(protocol.Acknowledged)
+		w.expectInOrder("successor")
 		s.awaitEmpty("r", dead)
 	}
 	newer := s.takeKey("newer", protocol.HeaderDelayMs, anHour)

@@ -43,7 +43,7 @@ var unrestrictedCases = []string{
 	// These make up further names.
 	"Isolation", "ExecutionSimilarIDs", "OnEnd_InEachShard", "Result_PerNamespace", "Start_Rerun",
 	// These use routes with a dot, which belong to applications.
-	"Names", "TopicNames", "RouteForms", "DeadLettersByApplication",
+	"Names", "TopicNames", "RouteForms", "DeadLettersByApplication", "Declaration_RegroupsBacklog", "Declaration_OnceFieldCoversBacklog",
 	// These set the options of a route in all executions.
 	"Once_CoversFirstMessageOfQueue",
 	"RateLimit_SpansExecutions", "RateLimit_SharedBurstAndChange", "RateLimit_GroupSpansExecutions", "RateLimit_GroupOverRestart",

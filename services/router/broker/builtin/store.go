@@ -56,6 +56,9 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 	if p.UniqueKey != nil {
 		s.metas[0].SetUniqueKey(*p.UniqueKey)
 	}
+	if p.IsSuccessor {
+		s.metas[0].MarkSuccessor()
+	}
 	return p.DedupKey(), nil
 }
 

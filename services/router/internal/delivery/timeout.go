@@ -34,14 +34,14 @@ func (tr *Tracker) handleDeadline(d *Delivery) {
 	switch grace := w.TimeoutGrace.Load(); {
 	case grace == 0:
 		tr.timeOut(d, "")
-	case tr.Clock.Now < d.graceUntil, w.DefersTimeouts(), d.Queue.IsFIFO() && w.IsSlow(tr.Clock.Now):
+	case tr.Clock.Now < d.graceUntil, w.DefersTimeouts(), d.isExclusive() && w.IsSlow(tr.Clock.Now):
 		// The handler may have started late, or the mesh may have cut its worker off. A FIFO group must wait for the
 		// worker's report anyway, and would otherwise count a lost worker for each delivery that a slow one discards.
 		// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
 		next := d.deadlines.timeout + grace + 1
 		tr.cancelDeadline(d)
 		tr.setDeadline(d, next)
-	case d.Queue.IsFIFO():
+	case d.isExclusive():
 		d.isUnconfirmed = true
 		tr.timeOut(d, "")
 	default:
@@ -52,6 +52,9 @@ func (tr *Tracker) handleDeadline(d *Delivery) {
 		tr.requeueUncounted(d)
 	}
 }
+
+// isExclusive reports whether other deliveries must wait for d's handler: those of its FIFO group or its unique key.
+func (d *Delivery) isExclusive() bool { return d.Queue.IsFIFO() || d.Entry.Unique }
 
 // confirmTimeout records that the worker has reported the timeout of the delivery t, in case t is already overdue.
 func (tr *Tracker) confirmTimeout(t Token) {
@@ -66,7 +69,7 @@ func (tr *Tracker) confirmTimeout(t Token) {
 func (tr *Tracker) timeOut(d *Delivery, reported string) {
 	d.errorText = timeoutErrorText(d.timeout, reported)
 	d.Consumer.Waste(d.Entry)
-	if d.Queue.IsFIFO() {
+	if d.isExclusive() {
 		tr.markOverdue(d)
 		return
 	}
@@ -101,9 +104,9 @@ func (tr *Tracker) NextDeadline() int64 {
 // PlanWakeup records the latest time of the next tick, so that a process stall can be detected.
 func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 
-// markOverdue tracks a FIFO delivery that has timed out but may still be running. It no longer
-// counts against its consumer's concurrency. In a concurrent queue, a retry may overlap the
-// timed-out handler. A FIFO group must not run twice at once, so it waits until the handler
+// markOverdue tracks an exclusive delivery that has timed out but may still be running. It no longer
+// counts against its consumer's concurrency. The retry of any other may overlap the timed-out
+// handler. A FIFO group or a unique key must not run twice at once, so it waits until the handler
 // replies, the worker no longer reports the delivery, or the worker is lost. The result is a
 // timeout, unless the delivery is unconfirmed.
 func (tr *Tracker) markOverdue(d *Delivery) {

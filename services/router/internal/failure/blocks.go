@@ -211,6 +211,14 @@ func (b *Blocks) Has(queueName string, id protocol.MessageID) bool {
 	return len(b.byQueue[queueName][id]) > 0
 }
 
+// GroupOf returns the group of a queue that the dead letter id blocks, and reports whether there is one.
+func (b *Blocks) GroupOf(queueName string, id protocol.MessageID) (group uint64, found bool) {
+	if keys := b.byQueue[queueName][id]; len(keys) > 0 {
+		return keys[0].group, true
+	}
+	return 0, false
+}
+
 // HasAny reports whether a dead letter blocks a group of the queue.
 func (b *Blocks) HasAny(queueName string) bool { return len(b.byQueue[queueName]) > 0 }
 

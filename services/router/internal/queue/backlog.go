@@ -188,8 +188,14 @@ func (bl *Backlog) countDelayed(e *broker.Entry, n int32) {
 
 // AwaitKey holds back a ready entry until it is passed to Unlink. It keeps its position in a FIFO group.
 func (bl *Backlog) AwaitKey(e *broker.Entry) {
-	q := bl.Queues.Of(e)
 	bl.Unlink(e)
+	bl.AwaitKeyInsteadOfDelivery(e)
+}
+
+// AwaitKeyInsteadOfDelivery is like AwaitKey for an entry that the Selector has just chosen.
+func (bl *Backlog) AwaitKeyInsteadOfDelivery(e *broker.Entry) {
+	q := bl.Queues.Of(e)
+	MarkReady(e)
 	q.MarkOutstanding(e)
 	markAwaitingKey(e)
 	q.awaitingKey++

@@ -150,10 +150,14 @@ func (q *Queue) Requeue(e *broker.Entry) {
 // An entry with a corrupt body blocks its group until an operator intervenes.
 func (q *Queue) advanceGroup(g *fifoGroup) {
 	defer q.recount(g)
+	q.table.Drains.touch(q)
 	if !g.isIdle() {
 		return
 	}
 	q.table.Remote.OnGroupAdvanced(q, g.id)
+	if q.table.Drains.holds(q, g) {
+		return
+	}
 	if e := g.popNext(); e != nil {
 		g.next = e
 		q.ready.Push(e)

@@ -49,24 +49,32 @@ func (jr *JobRouter) Close() {
 // If config is nil, the queue keeps its jobs but delivers none until it is defined again.
 func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions) {
 	queue := scope.JobsQueue(name)
-	if config == nil && jr.Queues.Lookup(queue) == nil {
+	if config == nil {
+		jr.Queues.Changes.forget(name)
+		if q := jr.Queues.Lookup(queue); q != nil {
+			q.Jobs.Definition = nil
+			jr.Queues.Drains.End(q)
+			q.Jobs.removeIdleFunctions(q)
+		}
 		return
 	}
 	q := jr.Queues.GetOrCreate(queue)
-	q.Jobs.Definition = config
-	if config == nil {
-		q.Jobs.removeIdleFunctions(q)
-		return
+	if previous, isChanged := jr.Queues.Changes.record(name, q.Policy.QueueOptions, *config); isChanged {
+		jr.Queues.applyChange(q, previous, *config)
 	}
+	q.Jobs.Definition = config
 	q.Jobs.hasWorkers = jr.hasWorkers(q)
 	for _, c := range q.Consumers {
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
 	q.Jobs.countCapacity(q.Consumers)
-	q.setPolicy(ResolvePolicy(*config, builtin.Defaults))
+	q.applyDefinition()
 	jr.Queues.Remote.UpdateDemand(q)
 	jr.Queues.MarkDispatchable(q)
 }
+
+// applyDefinition is like ApplyOptions for a named queue that has a definition.
+func (q *Queue) applyDefinition() { q.setPolicy(ResolvePolicy(*q.Jobs.Definition, builtin.Defaults)) }
 
 // EnsureDefined returns an error if q is a named queue without a definition. If the shard has none,
 // it first looks one up in jr.Definitions, because a new definition may not have reached the shard

@@ -103,6 +103,7 @@ func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(q.Options.QueueOption
 
 // setPolicy applies p to the queue and regroups its messages if the ordering changed.
 func (q *Queue) setPolicy(p Policy) {
+	p = q.table.Drains.retainOrder(q, p)
 	q.requeueDeferred(p == *q.Policy)
 	renumbered := q.Policy.Serial.Value != p.Serial.Value && q.Policy != &defaultPolicy // the first options can arrive after the blocks are restored
 	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
@@ -228,7 +229,7 @@ func (tb *Table) RestoreOptions() []*Queue {
 		}
 		q, p := tb.GetOrCreate(name), defaultPolicy
 		q.setOwnOptions(&o)
-		resolved := ResolvePolicy(q.Options.QueueOptions, q.Defaults())
+		resolved := tb.Drains.retainOrder(q, ResolvePolicy(q.Options.QueueOptions, q.Defaults()))
 		p.Serial, p.GroupField, p.DelayMs = resolved.Serial, resolved.GroupField, resolved.DelayMs // setPolicy would unblock groups if Serial appeared to change
 		q.Policy = &p
 		restored = append(restored, q)

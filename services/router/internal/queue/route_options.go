@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -14,8 +15,7 @@ import (
 const routeOptionsKeyPrefix = "route-options/"
 
 const (
-	// routeOptionsRetention is how long a shard keeps the options of an unused route. It is long because a
-	// pipeline can publish before its workers start, and a broker may not allow later changes to the queue.
+	// routeOptionsRetention is how long a shard keeps the options of an unused route.
 	routeOptionsRetention = 30 * 24 * time.Hour
 	routeSweepInterval    = time.Hour
 )
@@ -28,6 +28,11 @@ type routeOptions struct {
 	UnusedSince int64 `json:"unused_since,omitempty"`
 }
 
+// affectsStorage reports whether a message that is published without these options would be stored differently.
+func (o *routeOptions) affectsStorage() bool {
+	return o.MaxPriority > 0 || publishOptions(o.QueueOptions) != protocol.QueueOptions{}
+}
+
 // adoptOptions marks a route as used, and replaces its options if o is newer.
 func (rs *Routes) adoptOptions(route string, o wire.StoredOptions) {
 	if stored := rs.options[route]; o.UpdatedAt.After(stored.UpdatedAt) || stored.UnusedSince != 0 {
@@ -35,8 +40,8 @@ func (rs *Routes) adoptOptions(route string, o wire.StoredOptions) {
 	}
 }
 
-// ExpireOptions deletes the options of the routes that have been unused for routeOptionsRetention. It checks
-// them once per routeSweepInterval.
+// ExpireOptions deletes the options of the routes that have been unused for routeOptionsRetention, unless they are
+// defined or decide how messages are stored. It checks them once per routeSweepInterval.
 func (rs *Routes) ExpireOptions() {
 	now := rs.table.Clock
 	if len(rs.options) == 0 || now.Now < rs.nextSweep || !rs.table.RegistryLoaded {
@@ -46,7 +51,7 @@ func (rs *Routes) ExpireOptions() {
 	hasQueue := sync.OnceValue(rs.routesWithQueues)
 	for route, o := range rs.options {
 		switch {
-		case o.Defined || rs.byRoute[route] != nil || hasQueue()[route]:
+		case o.Defined || o.affectsStorage() || rs.byRoute[route] != nil || hasQueue()[route]:
 			rs.adoptOptions(route, o.StoredOptions)
 		case o.UnusedSince == 0:
 			rs.storeOptions(route, &routeOptions{o.StoredOptions, now.Wall})

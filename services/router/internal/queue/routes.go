@@ -144,10 +144,10 @@ func (rs *Routes) isKnown(route string) bool {
 	return hasOptions || isStage || rs.byRoute[route] != nil
 }
 
-// WillBeFIFO reports whether q is FIFO, or becomes so when ServeNewQueues gives it the options of its route.
+// WillBeFIFO reports whether q is FIFO for a new message, or becomes so when ServeNewQueues gives it the options of its route.
 func (rs *Routes) WillBeFIFO(q *Queue) bool {
 	if q.IsFIFO() || !rs.isKnown(RouteOf(q.Name)) || !slices.Contains(rs.created, q) {
-		return q.IsFIFO()
+		return q.IsFIFO() && !rs.table.Drains.EndsOrder(q)
 	}
 	return ResolvePolicy(rs.table.WithRouteOptions(q.Name, q.OwnOptions()).QueueOptions, q.Defaults()).FIFO
 }

@@ -207,3 +207,16 @@ type demandLog struct {
 }
 
 func (l *demandLog) UpdateDemand(q *queue.Queue) { l.demands = append(l.demands, q.Demand()) }
+
+func TestRoutes_OrderingOfUnusedRouteDoesNotExpire(t *testing.T) {
+	t.Parallel()
+	s, w := newRouteShard(t), allExecutions(1, wire.StoredOptions{Type: protocol.TypeFIFO, UpdatedAt: time.Unix(1, 0)})
+	s.Queues.MarkRegistryLoaded()
+	s.Queues.Routes.SyncWorker(w)
+	s.Queues.Routes.SyncWorker(workers.RouteWorker{Worker: w.Worker})
+	for range 2 {
+		s.Advance(100 * 24 * time.Hour)
+		s.Queues.Routes.ExpireOptions()
+	}
+	shardtest.Equal(t, "type", s.Queues.Routes.Options("/queue/e/r").Type, protocol.TypeFIFO)
+}

@@ -22,25 +22,35 @@ type Stages struct {
 
 // Replace applies the declarations of all stages, also to the existing queues.
 func (s *Stages) Replace(all wire.Declarations) {
-	var changed []string
 	for route := range s.byRoute {
 		if _, isKept := all[wire.StagePrefix+route]; !isKept {
-			changed = append(changed, route)
 			delete(s.byRoute, route)
+			s.table.Changes.forget(wire.StagePrefix + route)
 			s.persist(route, nil)
+			s.table.Routes.applyToRoute(route, nil)
 		}
 	}
 	for key, d := range all {
 		route := strings.TrimPrefix(key, wire.StagePrefix)
 		if stored, found := s.byRoute[route]; !found || stored != d.Applied {
-			changed = append(changed, route)
-			s.byRoute[route] = d.Applied
-			s.persist(route, &d.Applied)
+			s.declare(route, d.Applied)
 		}
 	}
-	for _, route := range changed {
-		s.table.Routes.applyToRoute(route, nil)
+}
+
+// declare replaces the options of a stage.
+func (s *Stages) declare(route string, o protocol.QueueOptions) {
+	tb := s.table
+	tb.Routes.ServeNewQueues() // so that each queue's policy has the previous options
+	_, isChanged := tb.Changes.record(wire.StagePrefix+route, s.byRoute[route], o)
+	s.byRoute[route] = o
+	if isChanged {
+		for q := range tb.byRoute[route] {
+			tb.applyChange(q, q.Policy.QueueOptions, ResolvePolicy(tb.WithRouteOptions(q.Name, q.OwnOptions()).QueueOptions, q.Defaults()).QueueOptions)
+		}
 	}
+	s.persist(route, &o)
+	tb.Routes.applyToRoute(route, nil)
 }
 
 // Declares reports whether the named queue is that of a stage.
@@ -68,6 +78,7 @@ func (s *Stages) open(tb *Table) {
 	s.table, s.byRoute = tb, make(map[string]protocol.QueueOptions)
 }
 
+// restore loads the stages, and the changes of stages and named queues.
 func (s *Stages) restore() {
 	for key, value := range stores.WithPrefix(s.table.Ledger, stageKeyPrefix) {
 		var o protocol.QueueOptions
@@ -77,4 +88,6 @@ func (s *Stages) restore() {
 		}
 		s.byRoute[key] = o
 	}
+	s.table.Changes.restore()
+	s.table.Drains.restore()
 }

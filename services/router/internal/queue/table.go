@@ -4,11 +4,13 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -29,8 +31,10 @@ type Ledger interface {
 	CountWith(q *ledger.Queue, c ledger.Counter)
 	Epoch() uint64
 	IsDuplicate(h ledger.DedupKey) bool
+	MaxPayload() int
 	Metadata(key string) []byte
 	Queue(name string) *ledger.Queue
+	Require(f format.Feature) error
 	Uncommitted(queue string) (sum [ledger.NumCounters]uint64)
 }
 
@@ -56,7 +60,10 @@ type Table struct {
 	Routes Routes
 	// Stages holds the options that applications have declared for routes.
 	Stages Stages
-	// Fences stops the publishes to queues whose declared ordering is being changed.
+	// Changes and Drains apply changed options of named queues and stages to their stored messages.
+	Changes Changes
+	Drains  Drains
+	// Fences stops the publishes to queues whose declared ordering is being changed, below format.KeptDeclarations.
 	Fences Fences
 	// Delayed tracks the messages in the retry service, if a queue limit is set.
 	Delayed DelayedSizes
@@ -100,6 +107,8 @@ func (tb *Table) Open() {
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
 	tb.Stages.open(tb)
+	tb.Changes.open(tb)
+	tb.Drains.open(tb)
 	tb.Fences.table = tb
 	tb.Rates.open(tb)
 	tb.Permits.Clock = tb.Clock
@@ -116,6 +125,9 @@ func (tb *Table) newQueue(name string) *Queue {
 	q.store = tb.Stores.ForQueue(q.Name, q.Kind())
 	return q
 }
+
+// Age returns how long this router has owned the shard.
+func (tb *Table) Age() time.Duration { return time.Duration(tb.Clock.Now - tb.openedAt) }
 
 // Of returns e's queue, creating it if necessary.
 func (tb *Table) Of(e *broker.Entry) *Queue {
@@ -190,6 +202,7 @@ func (tb *Table) Remove(q *Queue) {
 		q.detach(q.Consumers[0])
 	}
 	tb.ClearOptions(q)
+	tb.Drains.forget(q)
 	delete(tb.Routes.ownOptions, q)
 	delete(tb.Routes.awake, q)
 	delete(tb.Rates.previous.Queues, q.Name)

@@ -105,6 +105,8 @@ func (w *Waiting) countGroups(q *Queue, isOverdue func(*broker.Entry) bool) {
 			w.Busy, isActive = w.Busy+g.pending.Len(), true
 		case g.isBlocked():
 			w.Blocked += g.pending.Len()
+		case q.table.Drains.holds(q, g):
+			w.Busy += g.pending.Len()
 		}
 	}
 	if isActive { // the previous broker is still being drained

@@ -43,12 +43,16 @@ func (sh *shard) arriveNew(q *queue.Queue, e *broker.Entry, a arrival) {
 	}
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.controls.Canceler.OnArrived(e.ID)
+	sh.reviser.Place(q, e, a.message)
 	sh.track(e)
 	sh.arrive(q, e, a)
 }
 
 // arrive discards, dead-letters, delays or enqueues an entry that has reached q. The first matching case applies.
 func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
+	if a.origin == fromReplay && sh.queues.Changes.Predates(q, e) {
+		sh.queues.Changes.RequestRevision(q)
+	}
 	switch {
 	case a.origin != fromReplay && sh.executions.IsPurged(q.Name): // the executions are restored after the entries
 		sh.tracker.Discard(e)
@@ -67,6 +71,8 @@ func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
 		}
 	case a.origin == fromBroker && q.Jobs != nil && queue.FunctionOf(a.message).ID == "":
 		sh.mover.RejectNonJob(e)
+	case sh.reviser.IsDuplicate(q, e, a.message):
+		sh.discardReplaced(e)
 	case a.origin == fromBroker && sh.diversions.ShouldDivert(q, e, a.message):
 		sh.diversions.DivertArrival(e)
 	case e.Due == broker.DueKept && stores.IsRemote(e):

@@ -23,6 +23,6 @@ func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
 
 // isBlocked reports whether q must deliver nothing now, whichever consumers it has.
 func (sh *shard) isBlocked(q *queue.Queue) bool {
-	return q.IsHalted() || q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.queues.Remote.Blocks(q) ||
+	return q.IsHalted() || q.IsBeingRevised() || q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.queues.Remote.Blocks(q) ||
 		sh.pressure.Blocks(q) || sh.room.Blocks(q)
 }

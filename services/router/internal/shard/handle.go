@@ -358,6 +358,9 @@ func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.Sh
 	if !q.Check {
 		o.env.Definitions.Apply(q.Queue, q.Options, q.Revision)
 	}
+	if q.DefinesOrder {
+		o.send(funcEvent(func(sh *shard) { sh.queues.Drains.End(sh.queues.GetOrTemporary(scope.JobsQueue(q.Queue))) }))
+	}
 	if q.Options == nil {
 		if err := o.awaitTransfer(ctx, scope.JobsQueue(q.Queue)); err != nil {
 			return wire.ShardDefineReply{}, err

@@ -27,6 +27,7 @@ func (sh *shard) DeleteQueue(name string) bool {
 	sh.remote.Forget(q)
 	sh.diversions.Forget(name)
 	sh.pressure.Forget(q)
+	sh.onceKeys.Forget(name)
 	sh.queues.Remove(q)
 	sh.admission.Forget(q)
 	sh.executions.Untrack(name)

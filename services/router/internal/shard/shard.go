@@ -66,6 +66,7 @@ type shard struct {
 	jobs      queue.JobRouter
 	selector  queue.Selector
 	keys      staging.UniqueKeys
+	reviser   staging.Reviser
 	issuer    routerate.Issuer
 
 	tracker     delivery.Tracker
@@ -263,11 +264,11 @@ func (sh *shard) dispatch() bool {
 	return sh.queues.HasRound()
 }
 
-// deliver sends e to c's worker, unless e is superseded or has expired.
+// deliver sends e to c's worker, unless e is superseded, has expired or must wait for its unique key.
 func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 	if m.Number != 0 && sh.stores.Of(e).IsSuperseded(e) {
 		sh.backlog.Settle(e, sh.queues.Of(e), ledger.Discarded)
-	} else if !sh.expirer.DiscardIfExpired(e, m) {
+	} else if !sh.expirer.DiscardIfExpired(e, m) && !sh.keys.HoldSuccessor(e) {
 		sh.sender.Deliver(e, c, m)
 	}
 }

@@ -26,6 +26,7 @@ import (
 // Only the shard and the operators' components use the remote component directly; the others use queue.Remote.
 func (sh *shard) wire() {
 	sh.wireQueues()
+	sh.wireReviser()
 	sh.wireRouteRates()
 	sh.wireDelivery()
 	sh.wireFailure()

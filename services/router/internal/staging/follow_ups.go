@@ -111,7 +111,7 @@ func (st *Stager) CheckFollowUp(p *Publication) (size int, err error) {
 // checkAtomic is like CheckFollowUp for any publish that shares its commit with other changes.
 func (st *Stager) checkAtomic(p *Publication) (size int, err error) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
-	if err := cmp.Or(st.checkSupport(p, q), checkKeyOrder(p, q)); err != nil {
+	if err := cmp.Or(st.checkSupport(p, q), st.checkKeyOrder(p, q)); err != nil {
 		return 0, err
 	}
 	defer func(due int64) { p.Due = due }(p.Due) // a repeated check must not mistake the option delay_ms for a scheduled message

@@ -21,13 +21,20 @@ func (st *Stager) ApplyOnceField(p *Publication) error {
 	if field == "" {
 		return nil
 	}
-	text := st.document.Input(p.Message.Body).Member(field)
-	if text == "" && !hasEmptyString(p.Message.Body, field) {
+	if p.OnceKey = onceKeyOf(st.document.Input(p.Message.Body), p.Message.Body, field); p.OnceKey == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the payload has no field %q, which is the once_field of queue %s; the message was not stored: "+
 			"send a JSON object with a string or an integer in that field, or set a once key", field, p.Route.Queue)
 	}
-	p.OnceKey = clientwire.OnceKey(text)
 	return nil
+}
+
+// onceKeyOf returns the once key in a field of a payload, or "" if that is missing. document must have parsed payload.
+func onceKeyOf(document *filter.Document, payload []byte, field string) string {
+	text := document.Member(field)
+	if text == "" && !hasEmptyString(payload, field) {
+		return ""
+	}
+	return clientwire.OnceKey(text)
 }
 
 // hasEmptyString reports whether payload is a JSON object whose field is "".

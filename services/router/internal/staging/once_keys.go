@@ -2,11 +2,14 @@ package staging
 
 import (
 	"crypto/sha256"
+	"maps"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // onceKeyOverhead is the most that a key takes in a commit, apart from the name of its queue.
@@ -25,6 +28,15 @@ type OnceKeys struct {
 	// records maps the hashes of each queue to their records, or to 0 until those are committed. A queue has its own map,
 	// because a map does not shrink.
 	records map[string]map[protocol.MessageID]ledger.Key
+	// holders has the queues that were passed to LoadHolders.
+	holders map[string]*holderSet
+}
+
+// holderSet holds the IDs of the messages that were stored with the once keys of one queue.
+type holderSet struct {
+	ids        map[protocol.MessageID]bool
+	isComplete bool
+	hasGaps    bool // a key was unreadable
 }
 
 // onceKeyHash returns the id of a key's record. It is stored, so it must not change.
@@ -38,7 +50,7 @@ func OnceKeySize(queueName string) int { return onceKeyOverhead + len(queueName)
 
 // Open indexes the keys that the ledger holds.
 func (x *OnceKeys) Open() {
-	x.records = make(map[string]map[protocol.MessageID]ledger.Key)
+	x.records, x.holders = make(map[string]map[protocol.MessageID]ledger.Key), make(map[string]*holderSet)
 	for e := range x.Ledger.Records() {
 		if e.RecordKind() == ledger.RecordOnce {
 			x.set(e.Queue.Name, e.ID, e.Key)
@@ -61,6 +73,7 @@ func (x *OnceKeys) Committed(c *ledger.Commit) {
 		x.set(e.Queue.Name, e.ID, e.Key)
 	case c.Kind == ledger.KindSettle: // keys are deleted only after their execution has ended
 		delete(x.records, e.Queue.Name)
+		x.Forget(e.Queue.Name)
 	}
 }
 
@@ -81,10 +94,14 @@ func (x *OnceKeys) Add(queueName, key string, m *message.Message, size int, stor
 			err = x.Ledger.StoreRecord(record, content)
 		}
 	})
-	if err == nil {
-		x.set(queueName, content.ID, 0)
+	if err != nil {
+		return err
 	}
-	return err
+	x.set(queueName, content.ID, 0)
+	if set := x.holders[queueName]; set != nil {
+		set.ids[holder] = true
+	}
+	return nil
 }
 
 // LoadHolder reads the id of the message that was stored with a committed key, and passes it to done.
@@ -104,3 +121,54 @@ func (x *OnceKeys) LoadHolder(queueName, key string, done func(protocol.MessageI
 		done(holder, err)
 	}, func() {})
 }
+
+// LoadHolders reads which messages of a queue have once keys, unless that is known, and then calls done.
+func (x *OnceKeys) LoadHolders(queueName string, done func()) {
+	if x.KnowsHolders(queueName) {
+		done()
+		return
+	}
+	set := &holderSet{ids: make(map[protocol.MessageID]bool)}
+	x.holders[queueName] = set
+	err := stores.AfterCommit(x.Ledger, func() { // Add has entered the keys that are still uncommitted then
+		x.readHolders(set, slices.Collect(maps.Values(x.records[queueName])), done)
+	})
+	if err != nil {
+		done() // the shard is closing
+	}
+}
+
+func (x *OnceKeys) readHolders(set *holderSet, unread []ledger.Key, done func()) {
+	if set.isComplete = len(unread) == 0; set.isComplete {
+		done()
+		return
+	}
+	var batch []*ledger.Entry
+	n := min(len(unread), revisionBatchEntries)
+	for _, key := range unread[:n] {
+		if record := x.Ledger.Record(key); record != nil {
+			batch = append(batch, record)
+		}
+	}
+	x.Reader.Load(x.Ledger, batch, func(_ int, _ *ledger.Entry, m *message.Message, _ message.Meta, err error) {
+		if m != nil {
+			set.ids[protocol.MessageID(m.Body)] = true
+		}
+		set.hasGaps = set.hasGaps || err != nil
+	}, func() { x.readHolders(set, unread[n:], done) })
+}
+
+// KnowsHolders reports whether LoadHolders has finished for a queue.
+func (x *OnceKeys) KnowsHolders(queueName string) bool {
+	set := x.holders[queueName]
+	return set != nil && set.isComplete
+}
+
+// MayHold reports whether the message id may have been stored with a once key. KnowsHolders must be true.
+func (x *OnceKeys) MayHold(queueName string, id protocol.MessageID) bool {
+	set := x.holders[queueName]
+	return set.hasGaps || set.ids[id]
+}
+
+// Forget frees what LoadHolders has read.
+func (x *OnceKeys) Forget(queueName string) { delete(x.holders, queueName) }

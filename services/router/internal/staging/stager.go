@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -36,6 +37,7 @@ type Publication struct {
 	receiptOnly    bool           // see repeatReceipt
 	isRepeat       bool           // it is known to store nothing, so it does not add to the depth of a remote queue
 	isFollowUp     bool           // it is stored with an acknowledgment or a start request
+	isSuccessor    bool           // see broker.Publish.IsSuccessor
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -50,6 +52,7 @@ type Ledger interface { //nolint:interfacebloat // admission, keys and receipts 
 	AccountUsage(owner uint32, now int64) wire.Usage
 	CheckDedupShare(owner uint32) error
 	PutMetadata(key string, value []byte, tag any) error
+	Require(f format.Feature) error
 	Usage(now int64) wire.Usage
 }
 
@@ -134,8 +137,9 @@ func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 //   - p's destination has used up its share of the ledger's next commit.
 //   - The shard has just opened, and does not know yet how many delayed messages count toward the queue limits.
 //   - p would overtake the messages in its queue's outbox.
+//   - The shard has just opened, and does not know yet whether the holder of p's unique key is running.
 func (st *Stager) trySubmit(p *Publication) bool {
-	if st.Queues.UncommittedMigrations > 0 || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p)) {
+	if st.Queues.UncommittedMigrations > 0 || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p) || st.awaitsHolder(p)) {
 		return false
 	}
 	st.Admission.Unreserve(p.Size)
@@ -309,7 +313,7 @@ func (st *Stager) prepare(p *Publication, q *queue.Queue) broker.Publish {
 	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.segmentOf(p, q)
 	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Slot: p.Slot, Segment: p.segmentID, Tag: p}
 	if p.Unique != nil {
-		out.UniqueKey = &p.Unique.Key
+		out.UniqueKey, out.IsSuccessor = &p.Unique.Key, p.isSuccessor
 	}
 	p.currentStore = st.Stores.DedupStore(out, publishStore(st.Stores, q, p.Due))
 	return out

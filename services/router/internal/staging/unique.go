@@ -1,10 +1,17 @@
 package staging
 
 import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
+
+// maxHolderWait is how long after a failover a publish may wait for the state of the message that holds its unique key.
+const maxHolderWait = 2 * time.Second
 
 var errUniqueTopic = protocol.Errorf(protocol.CodeInvalidArgs, "topics do not support unique keys; the message was not stored: omit the key, or publish to a queue or enqueue a job")
 
@@ -12,8 +19,8 @@ var errUniqueDelayedFIFO = protocol.Errorf(protocol.CodeUnsupported, "a FIFO que
 
 // checkKeyOrder returns UNSUPPORTED if p has a unique key and would be delayed in a FIFO queue. Such a message waits in
 // the shard and keeps its position, so it would overtake messages that are due before it.
-func checkKeyOrder(p *Publication, q *queue.Queue) error {
-	if p.Unique != nil && q.IsFIFO() && (p.Due > 0 || q.Policy.DelayMs.Value > 0) {
+func (st *Stager) checkKeyOrder(p *Publication, q *queue.Queue) error {
+	if p.Unique != nil && q.IsFIFO() && !st.Queues.Drains.EndsOrder(q) && (p.Due > 0 || q.Policy.DelayMs.Value > 0) {
 		return errUniqueDelayedFIFO
 	}
 	return nil
@@ -33,8 +40,13 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 		p.Unique = nil // the store replies with the receipt of the original
 		return false, nil
 	}
-	if err := checkKeyOrder(p, st.Queues.GetOrCreate(p.Route.Queue)); err != nil {
+	q := st.Queues.GetOrCreate(p.Route.Queue)
+	if err := st.checkKeyOrder(p, q); err != nil {
 		return false, err
+	}
+	if state := st.holderState(p); state == queue.StateInFlight || state == queue.StateRecovering && st.mayBeRunning(q) {
+		p.isSuccessor = true // the handler may already have read the data that p is about
+		return false, nil
 	}
 	if p.Unique.Holder, p.Unique.IsHeld = st.Keys.Holder(p.Route.Queue, p.Unique.Key); !p.Unique.IsHeld || p.Unique.Replace {
 		return false, nil
@@ -43,6 +55,26 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 	// the shard. A former owner would otherwise drop publishes because of a message that has long finished.
 	p.Message.Body, p.Message.Headers = nil, nil
 	return true, st.Ledger.PutMetadata("barrier", nil, keptPublish{st, p})
+}
+
+// holderState returns the state of the message that holds p's unique key, or StateReady if p cannot be its successor.
+// The tick of a schedule cannot, because its key exists to skip the ticks during a run.
+func (st *Stager) holderState(p *Publication) queue.State {
+	if p.Unique.Replace || p.Message.Headers[wire.HeaderScheduleTick] != nil || st.Ledger.Require(format.UniqueSuccessors) != nil {
+		return queue.StateReady
+	}
+	return st.Keys.HolderState(p.Route.Queue, p.Unique.Key)
+}
+
+// mayBeRunning reports whether a worker may be running a message of q that a previous owner of the shard has left.
+func (st *Stager) mayBeRunning(q *queue.Queue) bool {
+	return !st.Queues.RegistryLoaded || len(st.Jobs.WorkersOf(q)) > 0
+}
+
+// awaitsHolder reports whether p must wait until the workers have reported whether the holder of its unique key is running.
+// After maxHolderWait, p is stored, because a redundant run is safer than a dropped change.
+func (st *Stager) awaitsHolder(p *Publication) bool {
+	return p.Unique != nil && st.Queues.Age() < maxHolderWait && st.holderState(p) == queue.StateRecovering && st.mayBeRunning(st.Queues.GetOrCreate(p.Route.Queue))
 }
 
 // Committed sends the receipt.

@@ -12,7 +12,8 @@ import (
 )
 
 // UniqueKeys holds the unique keys of one shard. If several entries have the same key, the newest one replaces
-// the others, and is not delivered while one of them may be running.
+// the others, and is not delivered while one of them may be running. A successor replaces nothing. It was published while
+// the holder of its key was running, and is delivered once the earlier entries are removed.
 //
 // A key is stored in its message's ledger entry and nowhere else. That entry stays in the router's ledger
 // even while it is delayed, so the key is held until the entry is removed or expires. The index is rebuilt
@@ -41,11 +42,15 @@ type queueKey struct {
 
 // claim lists the messages that have one key.
 type claim struct {
-	key     queueKey
-	entries []*broker.Entry    // oldest first
-	staged  protocol.MessageID // the newest message, if it is not committed yet
-	started ledger.Key         // the newest entry that a worker is known to have received
+	key      queueKey
+	entries  []*broker.Entry    // oldest first
+	staged   protocol.MessageID // the newest message, if it is not committed yet
+	started  ledger.Key         // the newest entry that a worker is known to have received
+	replacer ledger.Key         // the newest entry that is not a successor
 }
+
+// isSuccessor reports whether e, one of c's entries, waits for the earlier ones instead of replacing them.
+func (c *claim) isSuccessor(e *broker.Entry) bool { return e.Key > c.replacer }
 
 // Open prepares the index for use.
 func (ix *UniqueKeys) Open() {
@@ -63,7 +68,7 @@ func (ix *UniqueKeys) markStarted(e *broker.Entry) {
 func (ix *UniqueKeys) Awaiting(q *queue.Queue) (all []*broker.Entry) {
 	for c := range ix.contested {
 		for _, e := range c.entries {
-			if c.key.queue == q.Name && queue.StateOf(e) == queue.StateAwaitingKey {
+			if c.key.queue == q.Name && !c.isSuccessor(e) && queue.StateOf(e) == queue.StateAwaitingKey {
 				all = append(all, e)
 			}
 		}
@@ -84,13 +89,46 @@ func (ix *UniqueKeys) Holder(queueName string, key message.UniqueKey) (id protoc
 	if c.staged != id {
 		return c.staged, true
 	}
+	if e := ix.storedHolder(c); e != nil {
+		return e.ID, true
+	}
+	return id, false
+}
+
+// storedHolder returns the newest pending entry of c, or nil.
+func (ix *UniqueKeys) storedHolder(c *claim) *broker.Entry {
 	ix.resolve(c) // an entry that is about to be discarded must not be reported
 	for _, e := range slices.Backward(c.entries) {
 		if queue.StateOf(e) != queue.StateSettled && !ix.Expirer.HasExpired(e) {
-			return e.ID, true
+			return e
 		}
 	}
-	return id, false
+	return nil
+}
+
+// HolderState returns the state of the message that Holder returns. That is StateInFlight only if a worker has received
+// the message, and StateReady if it is not committed or does not exist.
+func (ix *UniqueKeys) HolderState(queueName string, key message.UniqueKey) queue.State {
+	if c := ix.byKey[queueKey{queueName, key}]; c != nil && c.staged == (protocol.MessageID{}) {
+		if e := ix.storedHolder(c); e != nil && !delivery.IsReleasing(e) {
+			return queue.StateOf(e)
+		}
+	}
+	return queue.StateReady
+}
+
+// HoldSuccessor holds back e, which the Selector has just chosen, if an earlier message with its key is still stored. It
+// reports whether it did. Holding it back any sooner could stop an earlier message of its FIFO group.
+func (ix *UniqueKeys) HoldSuccessor(e *broker.Entry) bool {
+	if !e.Unique {
+		return false
+	}
+	c := ix.byEntry[e]
+	if c == nil || !c.isSuccessor(e) || c.entries[0] == e {
+		return false
+	}
+	ix.Backlog.AwaitKeyInsteadOfDelivery(e)
+	return true
 }
 
 // Blocker returns the dead letter for which the holder of a key waits in its FIFO group, and reports whether there is
@@ -133,7 +171,10 @@ func (ix *UniqueKeys) Add(e *broker.Entry) {
 		c.staged = protocol.MessageID{}
 	}
 	c.entries, ix.byEntry[e] = append(c.entries, e), c
-	if len(c.entries) > 1 {
+	if meta.IsSuccessor() && len(c.entries) > 1 {
+		return
+	}
+	if c.replacer = e.Key; len(c.entries) > 1 {
 		ix.contested[c] = struct{}{}
 	}
 }
@@ -160,6 +201,15 @@ func (ix *UniqueKeys) remove(e *broker.Entry) {
 	if len(c.entries) == 0 && c.staged == (protocol.MessageID{}) {
 		delete(ix.byKey, c.key)
 	}
+	if len(c.entries) > 0 && c.isSuccessor(c.entries[0]) && queue.StateOf(c.entries[0]) == queue.StateAwaitingKey {
+		ix.release(c.entries[0])
+	}
+}
+
+// release makes an entry that awaits its key deliverable.
+func (ix *UniqueKeys) release(e *broker.Entry) {
+	ix.Backlog.Unlink(e)
+	ix.Queues.Of(e).Add(e)
 }
 
 // Tick discards replaced entries, and holds back or releases their successors. It must run directly before
@@ -181,12 +231,16 @@ func (ix *UniqueKeys) Tick() {
 	}
 }
 
-// resolve discards the older entries of c that are not running, and reports whether any other remains.
+// resolve discards the replaced entries of c that are not running, and reports whether any other remains.
 func (ix *UniqueKeys) resolve(c *claim) (waiting bool) {
-	if len(c.entries) == 0 {
+	entries := c.entries
+	if i := slices.IndexFunc(entries, c.isSuccessor); i >= 0 {
+		entries = entries[:i]
+	}
+	if len(entries) == 0 {
 		return false
 	}
-	newest := c.entries[len(c.entries)-1]
+	newest := entries[len(entries)-1]
 	state := queue.StateOf(newest)
 	// A crash can lose the removal of an older entry. If a newer one has started, the older one is not
 	// running, and must be discarded before the newer is gone. Otherwise its stale payload would run last.
@@ -196,7 +250,7 @@ func (ix *UniqueKeys) resolve(c *claim) (waiting bool) {
 			c.started = max(c.started, e.Key)
 		}
 	}
-	for i, e := range c.entries[:len(c.entries)-1] {
+	for i, e := range entries[:len(entries)-1] {
 		switch older := queue.StateOf(e); {
 		case older == queue.StateInFlight, older == queue.StateRecovering && e.Key >= c.started:
 			waiting = true
@@ -212,8 +266,7 @@ func (ix *UniqueKeys) resolve(c *claim) (waiting bool) {
 	case waiting && isDeliverable(state):
 		ix.Backlog.AwaitKey(newest)
 	case !waiting && state == queue.StateAwaitingKey:
-		ix.Backlog.Unlink(newest)
-		ix.Queues.Of(newest).Add(newest)
+		ix.release(newest)
 	}
 	return waiting
 }

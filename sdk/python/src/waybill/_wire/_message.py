@@ -86,7 +86,7 @@ class PublishOptions(TypedDict, total=False):
     dedup_id: str | None
     """A second publish with this id to the same destination within two minutes is not stored. At most 512 bytes."""
     unique_key: str | None
-    """While a message with this key is ready, delayed or in flight, the publish is not stored. At most 256 bytes."""
+    """The publish is not stored while a message with this key waits, and waits for one that runs. At most 256 bytes."""
     once_key: str | None
     """Of the messages with this key for one route of an execution, only the first is stored. It can be any text."""
     replace: bool | None

@@ -1,6 +1,7 @@
 package shardtest
 
 import (
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"iter"
 	"maps"
 	"slices"
@@ -191,3 +192,6 @@ func (*Ledger) Meta(*ledger.Entry) message.Meta { return message.Meta{} }
 
 // SetReplacedBy does nothing.
 func (*Ledger) SetReplacedBy(*ledger.Entry, protocol.MessageID) {}
+
+// Require permits every feature, as in a new mesh.
+func (*Ledger) Require(format.Feature) error { return nil }
