@@ -157,13 +157,12 @@ func (d *Delivery) JoinRoute() string { return d.report.joinRoute }
 // SetResult sets the result of the delivery, which is stored with its acknowledgment if KeepsResult is true. The
 // result of a job is the output of its function. SetResult copies data, and has no effect after the handler has returned.
 //
-// A result above 256 KiB is not stored. If a join or run needs it, the message is dead-lettered. Otherwise the message
-// still succeeds, and its status has a ResultError.
+// A result that must be stored dead-letters its message if it exceeds 1 MiB, or 256 KiB if a join or run needs it.
 func (d *Delivery) SetResult(data []byte) {
 	r := &d.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.result, r.resultSize = nil, len(data); r.keepsResult && len(data) <= clientwire.MaxResultBytes {
+	if r.result, r.resultSize = nil, len(data); r.keepsResult && len(data) <= clientwire.MaxKeptResultBytes {
 		r.result = bytes.Clone(data)
 	}
 }
@@ -211,8 +210,8 @@ func (d *Delivery) sendProgressLocked() {
 	})
 }
 
-// SetResultError is like SetResult, but logs and reports that the result cannot be encoded. The effect is that of an
-// oversized result, with up to 1 KiB of the text of err as the reason.
+// SetResultError is like SetResult, but logs and reports that the result cannot be encoded. If KeepsResult is true, the
+// message is dead-lettered with up to 1 KiB of the text of err.
 func (d *Delivery) SetResultError(err error) {
 	if w := d.assignment.worker; w != nil {
 		w.c.failureLog.Error("the handler's result is not kept", append(d.LogFields(&d.handlerCtx), w.sourceKey(), w.source(), "error", err)...)

@@ -57,7 +57,8 @@ type MessageStatus struct {
 	KeptUntil  time.Time `json:"kept_until,omitzero"`
 	// Result is the output of the handler that succeeded. It is base64 in JSON.
 	Result []byte `json:"result,omitempty"`
-	// ResultError explains why the output of a handler that succeeded was not kept.
+	// ResultError explains why the output of a handler that succeeded was not kept, for example because its attempt
+	// started before the queue kept results.
 	ResultError string `json:"result_error,omitempty"`
 	// Reason is the dead-letter reason of a dead message, or ReasonExpired. It is ReasonIncompatible for a ready message
 	// that waits for a worker that can decode it, and Error then describes the latest refusal.

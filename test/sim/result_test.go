@@ -118,7 +118,7 @@ func TestResult_ReportsEachCause(t *testing.T) {
 			publish("", client.TTL(time.Second)):                 "cancelled expired  ",
 			publish("", client.UniqueKey("k")):                   "cancelled   ",
 			publish("fail"):                                      "delayed  failure ",
-			publish("large"):                                     "succeeded   its result exceeds the limit of 262144 bytes: configure a blob store, or return a reference",
+			publish("large"):                                     "dead rejected the handler's result was refused: PAYLOAD_TOO_LARGE: its 5242880 bytes exceed the limit of 1048576: configure a blob store, or store the data elsewhere and pass a reference ",
 			publish("", client.Delay(24*time.Hour)):              "delayed   ",
 			publish("", client.UniqueKey("k"), client.Replace()): "succeeded   ",
 		}

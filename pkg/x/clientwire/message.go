@@ -46,7 +46,9 @@ const StackSeparator = "\n\n--- stack ---\n"
 const (
 	// MaxResultErrorBytes limits the reason that a worker sends instead of a result that it cannot encode.
 	MaxResultErrorBytes = 1 << 10
-	// MaxResultBytes limits one result. A larger result is reported in protocol.MessageStatus.ResultError.
+	// MaxKeptResultBytes limits the result of a message whose queue has the option result_ttl_ms.
+	MaxKeptResultBytes = 1 << 20
+	// MaxResultBytes limits a result that a join or run needs, and the payload in a protocol.MessageStatus.
 	MaxResultBytes = 256 << 10
 	// DefaultResultMaxBytes is the default of protocol.QueueOptions.ResultMaxBytes.
 	DefaultResultMaxBytes = 256 << 20

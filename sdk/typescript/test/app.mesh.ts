@@ -269,7 +269,7 @@ test("a result is restored by its schema, or fails with its field without a seco
   assert.deepEqual(await reader.handle(handle.id).result(limit), { data: input.data });
   const mistaken = newApp(t, "results").externalJob("echo", { resultSchema: z.object({ at: z.number() }) });
   await assert.rejects(mistaken.handle(handle.id).result(limit), /INVALID_ARGS.*at violates the schema/);
-  await assert.rejects((await lossy.enqueue({})).result(limit), /succeeded, but .*seen has the type Set/);
+  await assert.rejects((await lossy.enqueue({})).result(limit), /dead-lettered .*seen has the type Set/);
   assert.equal(handler.mock.callCount(), 1);
 });
 

@@ -93,8 +93,8 @@ func TestFunction_JobKeepsResult(t *testing.T) {
 	must(c.Define(ctx, "math", keepResults))
 	for input, want := range map[string]string{"4": "0.25", "0": ""} { // JSON has no infinity
 		got, err := c.WaitMessage(ctx, must(c.Enqueue(ctx, "math", "invert", []byte(input))).Handle)
-		if err != nil || got.State != "succeeded" || string(got.Result) != want || (got.ResultError != "") != (want == "") {
-			t.Errorf("input %s: got %+v, %v; want success with the result %q, or else a ResultError", input, got, err, want)
+		if err != nil || string(got.Result) != want || (got.State == "dead") != (want == "") || (got.State == "succeeded") != (want != "") {
+			t.Errorf("input %s: got %+v, %v; want success with the result %q, or else a dead letter", input, got, err, want)
 		}
 	}
 }

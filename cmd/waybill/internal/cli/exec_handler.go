@@ -67,7 +67,7 @@ func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 // runForResult runs the command once and returns its output. It prints the output only afterwards, because the command's
 // pipe is closed killDelay after its exit. A slow reader of the worker's output would otherwise truncate the result.
 func (c *execHandler) runForResult(ctx context.Context, input []byte, env []string) ([]byte, error) {
-	result := &tailBuffer{limit: clientwire.MaxResultBytes + 1} // a result of this size is reported as oversized
+	result := &tailBuffer{limit: clientwire.MaxKeptResultBytes + 1} // a result of this size is reported as oversized
 	printed := bufio.NewWriterSize(&lockedWriter{mu: &c.mu, w: c.stdout}, result.limit)
 	err := c.run(ctx, input, env, io.MultiWriter(result, printed))
 	_ = printed.Flush() // the result does not depend on the printed copy

@@ -259,12 +259,12 @@ def test_old_worker_hands_back_new_parameter(waybill_mesh, caplog):
     assert (caplog.text.count("handing back"), middleware.called) == (1, False)
 
 
-def test_inexact_result_fails_the_reader_but_not_the_job(app, waybill_mesh):
+def test_inexact_result_dead_letters_the_job(app, waybill_mesh):
     job = app.job(name="f", result_ttl=60)(lambda: {"total": Decimal(1)})
     waybill_mesh.serve(app)
-    with pytest.raises(waybill.ResultNotKept, match="could not be encoded: total: the Decimal") as caught:
+    with pytest.raises(waybill.ResultError, match=r"could not be encoded \(total: the Decimal") as caught:
         job.enqueue().result(TIMEOUT)
-    assert (caught.value.status.state, caught.value.status.attempt) == ("succeeded", 1)
+    assert (caught.value.status.state, caught.value.status.attempt) == ("dead", 1)
 
 
 def test_job_is_enqueued_before_any_worker_and_keeps_types(app, waybill_mesh):

@@ -198,9 +198,10 @@ def test_size_errors_name_blob_store(p, waybill_mesh):
         lambda: visit.start(0, LARGE[:600_000]),
         lambda: app.start([], final=visit.bind(0, LARGE[:40_000])),
         lambda: fill.start(300_000).result(TIMEOUT),
-        lambda: job.enqueue(300_000).result(TIMEOUT),
+        lambda: job.enqueue(1_100_000).result(TIMEOUT),
     ):
         pytest.raises(waybill.WaybillError, call).match("blob store")
+    assert len(job.enqueue(1_000_000).result(TIMEOUT)) == 1_000_000
 
 
 def test_custom_codec_does_not_make_none_a_result(waybill_mesh):

@@ -84,7 +84,7 @@ export interface Delivery {
  * the signal, any other failure requeues the message without consuming an attempt.
  *
  * If the queue keeps results, the return value is the result: a string as UTF-8, a Uint8Array as it is, and any other
- * value as JSON. The message succeeds even if the value exceeds 256 KiB or cannot be encoded.
+ * value as JSON. A result that is kept dead-letters its message if it exceeds 1 MiB or cannot be encoded.
  */
 export type Handler = (delivery: Delivery) => unknown;
 

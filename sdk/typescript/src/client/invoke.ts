@@ -65,7 +65,7 @@ export interface Target {
   readonly ignoresResults?: (route: string) => boolean;
 }
 
-const maxResultBytes = 256 << 10;
+const maxResultBytes = 1 << 20; // the mesh applies the lower limit of joins and runs
 const maxReasonBytes = 1 << 10;
 const outageSnoozeMs = 5000;
 const outageWarningIntervalMs = 30_000;

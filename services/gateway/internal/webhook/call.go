@@ -111,7 +111,7 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 
 // readResult makes the body of a successful response the result of d. An incomplete body fails the attempt.
 func (c *caller) readResult(ctx context.Context, name string, resp *http.Response, d *client.Delivery) error {
-	body, err := io.ReadAll(io.LimitReader(resp.Body, clientwire.MaxResultBytes+1))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, clientwire.MaxKeptResultBytes+1))
 	if err != nil {
 		c.count(ctx, name, protocol.Failed)
 		return fmt.Errorf("webhook %s: failed to read the result: %w", name, maskError(err, resp.Request.URL))

@@ -110,19 +110,21 @@ func (s *suite) resultDetails() {
 	}
 }
 
-// resultOversized checks that an oversized result is reported, and that its job runs once.
+// resultOversized checks that a result is kept up to its limit, and that a larger one dead-letters its job at once.
 func (s *suite) resultOversized() {
 	s.define(keepResults)
 	w := s.jobWorker("f")
-	for size, kept := range map[int]int{clientwire.MaxResultBytes: clientwire.MaxResultBytes, clientwire.MaxResultBytes + 1: 0} {
+	finish := func(size int) protocol.MessageStatus {
 		handle := s.jobHandle(s.enqueue("f", `1`).MessageID)
 		w.next().endWith(protocol.Acknowledged, strings.Repeat("x", size))
-		status := s.awaitMessage(handle)
-		equal(s, "state", status.State, protocol.MessageSucceeded)
-		equal(s, "kept bytes", len(status.Result), kept)
-		equal(s, "has a result error", status.ResultError != "", kept == 0)
+		return s.awaitMessage(handle)
 	}
-	equal(s, "deliveries", s.awaitDone(0).Counters[wire.CountDelivered], 2)
+	kept, refused := finish(clientwire.MaxKeptResultBytes), finish(clientwire.MaxKeptResultBytes+1)
+	equal(s, "state", kept.State, protocol.MessageSucceeded)
+	equal(s, "kept bytes", len(kept.Result), clientwire.MaxKeptResultBytes)
+	equal(s, "state", refused.State, protocol.MessageDead)
+	equal(s, "names the limit", strings.Contains(refused.Error, "exceed the limit of 1048576"), true)
+	equal(s, "deliveries", s.awaitDone(1).Counters[wire.CountDelivered], 2)
 }
 
 // resultAfterRedrive checks that the error of a dead letter is reported until it is redriven.

@@ -1,12 +1,14 @@
 package delivery
 
 import (
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -51,7 +53,8 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	a := oc.acceptAck(e, result.worker)
 	a.Result, a.ResultSize = result.output, result.outputSize
 	hasNeededResult := len(a.Result)+a.ResultSize > 0 && a.Queue.Membership(e).NeedsResult()
-	if len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || oc.Stores.Of(e).SettlesWithCommit(e)) {
+	refusal := a.checkKeptResult(oc.Queues.Ledger.MaxPayload())
+	if refusal == nil && len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || oc.Stores.Of(e).SettlesWithCommit(e)) {
 		a.Settle()
 		return
 	}
@@ -61,7 +64,43 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	}
 	d.stage, d.Outcome = stageRecording, protocol.Acknowledged
 	oc.Tracker.unrecorded.Add(1)
+	if refusal != nil {
+		a.RefuseResult(refusal)
+		return
+	}
 	oc.Emitter.Emit(a, result.followUps)
+}
+
+// checkKeptResult returns an error if the queue keeps results and cannot keep this one. maxPayload is the ledger's limit.
+func (a *Ack) checkKeptResult(maxPayload int) error {
+	if !a.Queue.KeepsResults() {
+		return nil
+	}
+	if err := CheckResult(a.Result, a.ResultSize, min(clientwire.MaxKeptResultBytes, maxPayload)); err != nil {
+		return err
+	}
+	if len(a.Result) == 0 && a.ResultSize > clientwire.MaxResultBytes {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the worker did not send its %d bytes: upgrade its SDK, emit fewer follow-ups, or configure a blob store", a.ResultSize)
+	}
+	return nil
+}
+
+// CheckResult returns an error if a worker could not encode a result, or if that exceeds limit bytes. output and size are
+// the fields of frame.Outcome.
+func CheckResult(output []byte, size, limit int) error {
+	switch size = max(size, len(output)); {
+	case len(output) > 0 && len(output) < size && len(output) <= clientwire.MaxResultErrorBytes:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "it could not be encoded (%s): return a value that the codec supports", strings.ToValidUTF8(string(output), ""))
+	case size > limit:
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "its %d bytes exceed the limit of %d: configure a blob store, or store the data elsewhere and pass a reference", size, limit)
+	default:
+		return nil
+	}
+}
+
+// RefuseResult is like Reject for a result that cannot be stored.
+func (a *Ack) RefuseResult(cause error) {
+	a.Reject("the handler's result was refused: " + protocol.AsError(cause).Error())
 }
 
 // CheckFollowUp returns FORBIDDEN unless the worker's user may use the queue of a follow-up. The delivery itself proves that

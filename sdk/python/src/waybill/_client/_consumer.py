@@ -40,7 +40,8 @@ from waybill._wire._frames import (
 )
 from waybill._wire._message import payload
 
-MAX_RESULT_BYTES = 256 << 10
+MAX_RESULT_BYTES = 256 << 10  # for a join or run
+MAX_KEPT_RESULT_BYTES = 1 << 20  # in a queue with result_ttl
 _MAX_RESULT_ERROR_BYTES = 1 << 10
 _PROGRESS_INTERVAL = 0.1
 _INCOMPATIBLE_LOG_INTERVAL = 60
@@ -284,7 +285,7 @@ class Attempt(DeliveryRun):
         else:
             size = len(data)
         room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
-        fits = is_kept and len(data) <= min(room, MAX_RESULT_BYTES)
+        fits = is_kept and len(data) <= min(room, MAX_KEPT_RESULT_BYTES)
         return Outcome(acknowledgment.name, "", 0, acknowledgment.follow_ups, data if fits else b"", size)
 
     def _set_progress(self, value: str) -> None:

@@ -90,7 +90,7 @@ class MessageCancelled(ResultError):
 
 
 class ResultNotKept(ResultError):
-    """The message has succeeded, but its result was too large or invalid. The code is PAYLOAD_TOO_LARGE."""
+    """The message has succeeded, but began before its queue kept results. The code is PAYLOAD_TOO_LARGE."""
 
 
 class ResultTimeout(ResultError):

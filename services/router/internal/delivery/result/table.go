@@ -4,10 +4,8 @@ package result
 
 import (
 	"cmp"
-	"fmt"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -90,17 +88,10 @@ func (t *Table) Succeeded(a delivery.Ack) {
 	if a.Worker != nil {
 		meta.Source = a.Worker.Name
 	}
-	size := max(a.ResultSize, len(a.Result))
-	if size == len(a.Result) && size <= clientwire.MaxResultBytes && t.stage(a.Entry.ID, a.Result, &meta) {
+	if a.ResultSize <= len(a.Result) && t.stage(a.Entry.ID, a.Result, &meta) {
 		return
 	}
-	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: configure a blob store, or return a reference", clientwire.MaxResultBytes)
-	if n := len(a.Result); n > 0 && n < size && n <= clientwire.MaxResultErrorBytes {
-		meta.Error = "its result could not be encoded: " + strings.ToValidUTF8(string(a.Result), "")
-	} else if size <= clientwire.MaxResultBytes {
-		meta.Error = "its result was not sent: the worker could not encode it (see the worker's log), it did not fit into the " +
-			"acknowledgment, or result_ttl_ms was set after the attempt started"
-	}
+	meta.Error = "its result was not sent: result_ttl_ms was set after the attempt started, or the follow-ups left no room in the acknowledgment"
 	t.Queues.EntryLogger(a.Entry).Warn("result was not kept", "error", meta.Error)
 	t.stage(a.Entry.ID, nil, &meta)
 }

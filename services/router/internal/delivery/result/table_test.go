@@ -187,24 +187,10 @@ func TestTable_OnlySuccessIsFinal(t *testing.T) {
 }
 
 func TestTable_ExplainsMissingResult(t *testing.T) {
-	const limit = clientwire.MaxResultErrorBytes
-	for _, c := range []struct {
-		sent string
-		size int
-		want string
-	}{
-		{"total: NaN", 11, "its result could not be encoded: total: NaN"},
-		{"a\xffb", 4, "its result could not be encoded: ab"},
-		{strings.Repeat("x", limit), limit + 1, "its result could not be encoded: xxx"},
-		{strings.Repeat("x", limit+1), limit + 2, "its result was not sent"},
-		{"", 1, "its result was not sent"},
-		{"", clientwire.MaxResultBytes + 1, "its result exceeds the limit"},
-	} {
-		f := newFixture(t)
-		q := f.define("r", time.Hour, 0)
-		f.table.Succeeded(delivery.Ack{Entry: f.Enqueue(q.Name, 0, "m"), Queue: q, Result: []byte(c.sent), ResultSize: c.size})
-		if s := f.status; s.State != protocol.MessageSucceeded || len(s.Result) > 0 || !strings.HasPrefix(s.ResultError, c.want) {
-			t.Errorf("size %d: got %+v, want a success with only the result error %q", c.size, s, c.want)
-		}
+	f := newFixture(t)
+	q := f.define("r", time.Hour, 0)
+	f.table.Succeeded(delivery.Ack{Entry: f.Enqueue(q.Name, 0, "m"), Queue: q, ResultSize: 1})
+	if s := f.status; s.State != protocol.MessageSucceeded || !strings.HasPrefix(s.ResultError, "its result was not sent") {
+		t.Errorf("got %+v, want a success with a result error", s)
 	}
 }

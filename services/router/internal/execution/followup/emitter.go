@@ -101,7 +101,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		return
 	}
 	if b.joinResult, err = em.Joins.NewResult(a.Entry, a.Queue.Membership(a.Entry), b.User, a.Result, a.ResultSize); err != nil {
-		b.Reject("the handler's result was refused: " + protocol.AsError(err).Error())
+		b.RefuseResult(err)
 		return
 	}
 	if b.joinResult != nil {
@@ -354,7 +354,8 @@ func (em *Emitter) committed(b *batch) { b.isCommitted, em.nextTick = true, 0 }
 func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 	isDone = em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry)
 	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
-		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
+		b.StoreResult() // in an earlier commit, as for a message of a remote broker
+		b.Result = nil
 	}
 	em.Ledger.Atomically(size+len(b.Result), func() {
 		b.StoreResult()

@@ -2,7 +2,6 @@ package join
 
 import (
 	"bytes"
-	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -10,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 )
 
 // SetParent records that the handler of parent has sent m to its own execution. m inherits parent's join, unless it is
@@ -62,12 +62,10 @@ func (r *Result) Size() int {
 // are the fields of frame.Outcome. The error describes a needed result that cannot be stored.
 func (t *Table) NewResult(e *ledger.Entry, m message.Membership, user string, output []byte, size int) (r *Result, _ error) {
 	size = max(size, len(output))
-	switch limit := min(clientwire.MaxResultBytes, t.Ledger.MaxPayload()); {
+	switch err := delivery.CheckResult(output, size, min(clientwire.MaxResultBytes, t.Ledger.MaxPayload())); {
 	case !m.NeedsResult():
-	case len(output) > 0 && len(output) < size && len(output) <= clientwire.MaxResultErrorBytes:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "it could not be encoded (%s): return a value that the stage's codec supports", strings.ToValidUTF8(string(output), ""))
-	case size > limit:
-		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "its %d bytes exceed the limit of %d: %s", size, limit, sizeRemedy)
+	case err != nil:
+		return nil, err
 	case size > len(output):
 		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "its %d bytes did not fit into the acknowledgment: emit fewer follow-ups, or configure a blob store", size)
 	case size > 0 && string(output) != "null":
