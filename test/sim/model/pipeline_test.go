@@ -63,9 +63,7 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 	alsoRead := func(peeks bool) func(joinHistory) {
 		return func(h joinHistory) {
 			wait(0, 1, "1")(h)
-			other := *h.good
-			other.ID, other.Payload, other.Result, other.Wait = "other", "other", "", &Wait{Names: []string{"s"}, Peeks: peeks}
-			h.Items = append(h.Items, &other)
+			h.dead.Wait, h.dead.Reads = &Wait{Names: []string{"s"}, Peeks: peeks}, h.good.Reads
 		}
 	}
 	for name, c := range map[string]struct {
