@@ -71,7 +71,10 @@ func (sh *shard) wireQueues() {
 func (sh *shard) wireDelivery() {
 	sh.tracker = delivery.Tracker{
 		Clock: &sh.clock, Queues: &sh.queues, Backlog: &sh.backlog, Consumers: &sh.consumers,
-		Quarantine: &sh.quarantine, OnFailed: sh.decider.Add,
+		Quarantine: &sh.quarantine, OnFailed: func(d *delivery.Delivery) {
+			sh.late.OnFailed(d)
+			sh.decider.Add(d)
+		},
 	}
 	sh.sender = delivery.Sender{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,

@@ -34,7 +34,16 @@ const (
 	noRun = 1
 	// maxCommitSize is an upper bound on the bytes of a handover and an execution's record.
 	maxCommitSize = 2 * ledger.MaxMetadataSize
+	// maxParents and maxFailures are the numbers of acknowledgments and of failed attempts that a shard remembers.
+	maxParents  = 8192
+	maxFailures = 1024
 )
+
+// parent is an acknowledged member of a join.
+type parent struct {
+	key  ledger.Key
+	join uint64
+}
 
 // Table admits and dead-letters the late messages of one shard. It must be used on the shard's goroutine.
 type Table struct {
@@ -44,14 +53,22 @@ type Table struct {
 	Joins      *join.Table
 	Mover      *failure.Mover
 
-	parents parents
-	stored  []*broker.Entry // committed, and not dead-lettered yet
+	parents  ring[parent]
+	failures ring[delivery.Token]
+	stored   []*broker.Entry // committed, and not dead-lettered yet
 }
 
 // OnAcknowledged must be called before the acknowledgment of e is staged.
 func (t *Table) OnAcknowledged(e *broker.Entry) {
 	if number := t.Mover.Stores.Membership(e).Join; number != 0 {
-		t.parents.add(e.Key, number)
+		t.parents.add(parent{e.Key, number}, maxParents)
+	}
+}
+
+// OnFailed must be called for each delivery that has ended without an acknowledgment, and awaits a decision.
+func (t *Table) OnFailed(d *delivery.Delivery) {
+	if scope.ExecutionOf(d.Queue.Name) != "" {
+		t.failures.add(d.Token(), maxFailures)
 	}
 }
 
@@ -89,14 +106,19 @@ func (t *Table) admitFollowUp(r *publish.Request, progress execution.Progress) e
 	if err := t.Ledger.Require(format.LateFollowUps); err != nil {
 		return err
 	}
-	key, parent, err := t.Auditor.Origin(r.Parent)
+	token, e, err := t.Auditor.Origin(r.Parent)
 	if err != nil {
 		return err
 	}
-	number := t.parents.joinOf(key)
+	_, hasFailed := t.failures.find(func(other delivery.Token) bool { return other == token })
+	if hasFailed || e != nil && (e.Decided || e.Generation != token.Generation || e.Attempt != token.Attempt) {
+		return protocol.Errorf(protocol.CodeExecutionClosed, "the attempt that has emitted the late follow-up has failed, so the follow-up was not stored")
+	}
+	acknowledged, _ := t.parents.find(func(p parent) bool { return p.key == token.Key })
+	number := acknowledged.join
 	switch {
-	case parent != nil: // the follow-up has overtaken the acknowledgment
-		number = t.Mover.Stores.Membership(parent).Join
+	case e != nil: // the follow-up has overtaken the acknowledgment
+		number = t.Mover.Stores.Membership(e).Join
 	case number == 0 && !progress.HasInnerJoins:
 		number = message.OutermostJoin
 	}
