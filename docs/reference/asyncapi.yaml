@@ -898,6 +898,7 @@ components:
       type: object
       properties:
         Prefer: {type: string, examples: [return=minimal], description: "Allows zero counts and no optional fields in the status of a started execution, and in one with a result."}
+        X-Waybill-Request-Id: {type: string, description: "In a signal: a random value that all copies of the request share."}
 
     ExecutionStartRequest:
       type: object

@@ -42,6 +42,8 @@ type Key struct {
 	Min, Max int64
 	// Allowed lists the valid values of a Text. If it is empty, any value is valid.
 	Allowed []string
+	// Synonyms lists further words that Parse converts to one of Allowed.
+	Synonyms []string
 	// Parse converts typed text to the value that is stored. If it is nil, the Kind, Allowed and the end of the
 	// Name, such as _ms or _bytes, select the parser.
 	Parse func(text string) (any, error)

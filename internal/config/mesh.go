@@ -161,7 +161,10 @@ func observerKeys() []Key {
 func queueKeys() []Key {
 	d := wire.DefaultQueueDefinition()
 	return []Key{
-		{Name: "type", Default: string(d.Type), Parse: parseQueueType, Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
+		{
+			Name: "type", Default: string(d.Type), Parse: parseQueueType, Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)},
+			Synonyms: []string{string(protocol.TypeConcurrent)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order.",
+		},
 		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Groups take turns. Required for fifo queues, unless serial is set."},
 		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
 		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},

@@ -68,7 +68,7 @@ func (k *Key) schema() map[string]any {
 		schema = k.choiceSchema()
 	}
 	if len(k.Allowed) > 0 {
-		schema["enum"] = k.Allowed
+		schema["enum"] = slices.Concat(k.Allowed, k.Synonyms)
 	}
 	if k.Default != nil && k.Kind != Choice {
 		schema["default"] = k.Default

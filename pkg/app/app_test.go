@@ -79,7 +79,9 @@ func TestSend_RefusesInvalidArgumentsWithoutConnecting(t *testing.T) {
 func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 	var row string
 	tx := app.Tx(func(_ context.Context, _ string, columns ...any) (int, error) {
-		row = fmt.Sprintf("%s", columns[:5])
+		if len(columns) > 0 { // the lock of the table has none
+			row = fmt.Sprintf("%s", columns[:5])
+		}
 		return 1, nil
 	})
 	handle, err := send.EnqueueTx(t.Context(), tx, Invoice{Order: 7}, client.MessageGroup("acme"))

@@ -157,7 +157,7 @@ func TestMatch_EdgeCases(t *testing.T) {
 
 // Even filters that test for absence must not match a payload that is not JSON.
 func TestMatch_NonJSONMatchesOnlyEmptyFilter(t *testing.T) {
-	for _, payload := range []string{"", " ", "high", "{", `{"a":1}x`, `{"a":01}`, `{'a':1}`, `[1,]`, `{"a":1,}`, "\"\xff\"", "\"\x01\"", `"\x"`, `"\u12"`, `"`, "nul", "-", "1.", "1e", "\xef\xbb\xbf{}", "NaN", "[1}", `{"a"}`, `{1:2}`} {
+	for _, payload := range []string{"", " ", "high", "{", `{"a":1}x`, `{"a":01}`, `{'a':1}`, `[1,]`, `{"a":1,}`, "\"\xff\"", "\"\x01\"", `"\x"`, `"\u12"`, `"`, "nul", "-", "1.", "1e", "\xef\xbb\xbf{", "NaN", "[1}", `{"a"}`, `{1:2}`} {
 		if !matches(t, `{}`, payload) {
 			t.Errorf("the empty filter does not match %q", payload)
 		}

@@ -49,6 +49,7 @@ func TestQueueConfig_Parse(t *testing.T) {
 		`{"type":"fifo","concurrency":0}`:        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, protocol.Some(true) }),
 		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](2000) }),
 		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = protocol.Some[int64](250) }),
+		`{"delaySeconds":"1","maxRetries":"3"}`:  with(func(p *policy) { p.DelayMs, p.MaxRetries = protocol.Some[int64](1000), 3 }),
 		`{"delaySeconds":0}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](0) }),
 		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.TimeoutMs = 5000 }),
 		`{"backoffType":"fixed"}`:                with(func(p *policy) { p.BackoffType = protocol.BackoffFixed }),
@@ -74,9 +75,9 @@ func TestQueueConfig_Parse(t *testing.T) {
 	}
 	for _, config := range []string{
 		`{"x":1}`, `{"maxretries":1}`, `{"Type":"fifo"}`, `[]`, `7`, `"fifo"`, `{"type":"lifo"}`, `{"type":1}`,
-		`{"maxRetries":0}`, `{"maxRetries":1.5}`, `{"maxRetries":"3"}`, `{"maxRetries":1,"max_retries":2}`, `{"backoffDelayMs":0}`,
+		`{"maxRetries":0}`, `{"maxRetries":1.5}`, `{"maxRetries":"three"}`, `{"maxRetries":1,"max_retries":2}`, `{"backoffDelayMs":0}`,
 		`{"concurrency":-1}`, `{"concurrency":65537}`, `{"maxPriority":0}`, `{"maxPriority":256}`, `{"maxPriority":-1}`,
-		`{"delaySeconds":-1}`, `{"delaySeconds":"1"}`, `{"delaySeconds":1e12}`, `{"visibilityTimeout":0}`, `{"visibilityTimeout":true}`,
+		`{"delaySeconds":-1}`, `{"delaySeconds":"soon"}`, `{"delaySeconds":1e12}`, `{"visibilityTimeout":0}`, `{"visibilityTimeout":true}`,
 		`{"backoffType":"none"}`, `{"messageGroupField":""}`, `{"messageGroupField":7}`, `{"type":"fifo","onDeadLetter":"explode"}`,
 		`{"onDeadLetter":"block"}`, `{"concurrency":0,"x":null,"y":2}`,
 	} {

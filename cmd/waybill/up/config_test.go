@@ -101,7 +101,7 @@ func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 		"data:\n":                                         "line 1, key data: missing value",
 		"- x\n":                                           "line 1: ",
 		"data: 'x\n":                                      "line ",
-		"data: x\nsubscriber_retention_ms: 30s\n":         "line 2, key subscriber_retention_ms: ",
+		"data: x\nsubscriber_retention_ms: 1M\n":          "line 2, key subscriber_retention_ms: ",
 		"observers:\n  activation_timeout_ms: 3600000\n":  "line 2, key observers.activation_timeout_ms: ",
 		"- data: x\n  queue_configs:\n    q: {type: f}\n": "line 3, key queue_configs.q.type: invalid value \"f\": must be standard or fifo",
 	} {

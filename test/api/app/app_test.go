@@ -235,7 +235,7 @@ func TestApp_SeparatesMalformedFromIncompatible(t *testing.T) {
 	}
 }
 
-func TestApp_InexactResultFailsOnlyTheReader(t *testing.T) {
+func TestApp_InexactResultFailsItsWriterOrItsReader(t *testing.T) {
 	t.Parallel()
 	type inverse struct{ Ratio float64 }
 	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
@@ -243,12 +243,15 @@ func TestApp_InexactResultFailsOnlyTheReader(t *testing.T) {
 	invert.Work(func(_ context.Context, o order) (inverse, error) { return inverse{1 / float64(o.ID)}, nil })
 	mesh.Serve(shop)
 	narrow := app.NewResultJob[order, struct{ Ratio float32 }](newApp(t, mesh), "invert")
-	for id, want := range map[int]string{0: "Ratio: JSON has no NaN or infinity", 3: "Ratio: float32 cannot hold"} {
+	for id, want := range map[int]struct {
+		text  string
+		state protocol.MessageState
+	}{0: {"Ratio: JSON has no NaN or infinity", protocol.MessageDead}, 3: {"Ratio: float32 cannot hold", protocol.MessageSucceeded}} {
 		handle := must(narrow.Enqueue(ctx, order{ID: id}))
 		_, err := handle.Result(ctx)
-		wantText(t, err, want)
-		if got := must(handle.Status(ctx)); got.State != protocol.MessageSucceeded || got.Attempt != 1 {
-			t.Errorf("got %+v, want success on attempt 1", got)
+		wantText(t, err, want.text)
+		if got := must(handle.Status(ctx)); got.State != want.state || got.Attempt != 1 {
+			t.Errorf("got %+v, want the state %s on attempt 1", got, want.state)
 		}
 	}
 }

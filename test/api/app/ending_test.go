@@ -62,7 +62,7 @@ func TestRunEnd_AcceptsUnknownFields(t *testing.T) {
 	finished := app.NewResultJob[app.RunEnd, string](shop, "finished", keepResults)
 	finished.Work(func(_ context.Context, end app.RunEnd) (string, error) { return end.ID, nil })
 	mesh.Serve(shop)
-	receipt := must(mesh.Connect(client.Namespace("shop")).Enqueue(ctx, "shop.finished", "shop.finished", []byte(`{"id": "run", "added": 1}`)))
+	receipt := must(mesh.Connect(client.Namespace("shop")).Enqueue(ctx, "shop.finished", "shop.finished", []byte(`{"id": "run", "outcome": "succeeded", "sequence": 1, "added": 1}`)))
 	wantResult(t, finished.Handle(receipt.Handle), "run")
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -14,7 +15,7 @@ func TestEmit_AfterAcknowledgmentFailsRunningExecution(t *testing.T) {
 	t.Parallel()
 	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	attempts, resume := make(chan context.Context, 2), make(chan struct{})
-	log, split, slow := recordLog(shop), app.NewStage[order](shop, "split", client.Backoff(1)), app.NewStage[order](shop, "slow")
+	log, split, slow := recordLog(shop), app.NewStage[order](shop, "split", client.Backoff(time.Millisecond)), app.NewStage[order](shop, "slow")
 	leaf := app.NewStage[order](shop, "leaf")
 	split.Work(func(ctx context.Context, _ order) error {
 		attempts <- ctx

@@ -166,7 +166,7 @@ func TestRun_LogsNoControlCharacters(t *testing.T) {
 	log := recordLog(shop)
 	app.NewStage[order](shop, "parse").Work(func(context.Context, order) error { return errors.New("\x1b[2J\u009b") })
 	mesh.Serve(shop)
-	for payload, text := range map[string]string{`{}`: "handler failed", `{"\u001b[2J\u009b":1}`: "handing it back"} {
+	for payload, text := range map[string]string{`{"id":1}`: "handler failed", `{"\u001b[2J\u009b":1}`: "handing it back"} {
 		must(mesh.Connect().Publish(t.Context(), client.Queue("run", "shop.parse"), []byte(payload)))
 		if line := log.await(t, text); strings.ContainsFunc(line, unicode.IsControl) || !strings.Contains(line, "[2J") {
 			t.Errorf("got %q, want the error without control characters", line)

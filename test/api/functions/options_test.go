@@ -140,7 +140,7 @@ func TestDefine_RefusesWhatWouldBreakTheOrder(t *testing.T) {
 	if _, err := c.Work(t.Context(), "e", "one", handle, client.FIFO()); protocol.CodeOf(err) != protocol.CodeConflict {
 		t.Errorf("worker with the publishers' groups: got %v, want CONFLICT", err)
 	}
-	if _, err := c.Publish(t.Context(), k.to, nil, client.UniqueKey("k")); protocol.CodeOf(err) != protocol.CodeUnsupported {
+	if _, err := c.Publish(t.Context(), k.to, []byte(`{"user":"bob"}`), client.UniqueKey("k")); protocol.CodeOf(err) != protocol.CodeUnsupported {
 		t.Errorf("unique key: got %v, want UNSUPPORTED", err)
 	}
 	harness.Publish(t, c, k.to, `{"user":"ann"}`)

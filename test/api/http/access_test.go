@@ -298,14 +298,17 @@ func TestTokens_FailWithDistinctErrors(t *testing.T) {
 	}
 }
 
+// forgedUser names another user in a request that looks like a webhook's call, whose unknown headers the gateway ignores.
+var forgedUser = []string{wire.HeaderUser, "admin", "Waybill-Webhook", "w"}
+
 func TestUser_IsRecordedAsPublisher(t *testing.T) {
 	g := startSecured(t)
-	forged := []string{wire.HeaderUser, "admin"}
 	g.expect("worker", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	const publish = "POST " + api + "/queues/A/r/messages"
 	g.expect("producer", publish, "x", http.StatusBadRequest, "RESERVED_HEADER", "Waybill-Header-"+wire.HeaderUser, "admin")
-	ack := read[protocol.PublishAck](t, g.as("producer", publish, "x", forged...), http.StatusOK)
-	job := read[wire.EnqueueReply](t, g.as("producer", "POST "+api+"/functions/default/"+protocol.FunctionEnqueue, `{"queue": "a", "function_id": "f"}`, forged...), http.StatusOK)
+	g.expect("producer", publish, "x", http.StatusBadRequest, "unknown header", wire.HeaderUser, "admin")
+	ack := read[protocol.PublishAck](t, g.as("producer", publish, "x", forgedUser...), http.StatusOK)
+	job := read[wire.EnqueueReply](t, g.as("producer", "POST "+api+"/functions/default/"+protocol.FunctionEnqueue, `{"queue": "a", "function_id": "f"}`, forgedUser...), http.StatusOK)
 	for _, id := range []string{ack.MessageID, job.ReceiptID} {
 		g.expect("viewer", "GET "+api+"/messages/"+id, "", http.StatusOK, `"publisher":"producer"`)
 	}
@@ -313,10 +316,9 @@ func TestUser_IsRecordedAsPublisher(t *testing.T) {
 
 func TestUser_IsRecordedInAuditLog(t *testing.T) {
 	g := startSecured(t)
-	forged := []string{wire.HeaderUser, "admin"}
-	g.expect("worker", "POST "+api+"/functions/default/"+clientwire.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
-	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/", "secret": "`+testSecret+`"}`, http.StatusCreated, "", forged...)
-	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forged...)
+	g.expect("worker", "POST "+api+"/functions/default/"+clientwire.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forgedUser...)
+	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/", "secret": "`+testSecret+`"}`, http.StatusCreated, "", forgedUser...)
+	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forgedUser...)
 	for action, want := range map[string]string{"queue.define": "worker", "webhook.set": "operator", "dlq.redrive": "operator"} {
 		var entries []wire.AuditLogEntry
 		meshtest.Eventually(t, "the audit log records "+action, func() bool {

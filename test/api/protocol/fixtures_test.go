@@ -27,7 +27,7 @@ var documents = []any{
 	clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.ResendRequest{},
 	clientwire.ExecutionStartRequest{}, clientwire.ExecutionSkipRequest{}, clientwire.ResultsRequest{}, clientwire.ResultsPage{},
 	clientwire.Ending{}, clientwire.ExecutionSignalRequest{}, protocol.AwaitedSignal{}, protocol.EndJob{}, protocol.RunEnd{},
-	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{},
+	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{}, protocol.FailedAttempt{},
 	wire.DelayedCountRequest{}, wire.DelayedCountReply{}, wire.DelayedCount{},
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.DiscardedHint{}, wire.ForgetOptionsRequest{},
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.EndingMessage{}, wire.RouteTiming{}, wire.Removals{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},

@@ -85,7 +85,7 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	}
 	want := []string{
 		"After", "Emit", "EmitOn", "EmittedBytes", "ExpiresAt", "FollowUps", "HasResults", "Header", "Headers", "JoinRoute", "KeepsResult",
-		"LogFields", "Progress", "Publish", "ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Skipped",
+		"LogFields", "Progress", "Publish", "ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Signal", "Skipped",
 	}
 	if !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)

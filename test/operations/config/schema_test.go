@@ -42,7 +42,7 @@ func TestSchema_MatchesParser(t *testing.T) {
 		`{"subscriber_retention_ms":0}`, `{"subscriber_retention_ms":1.5}`, `{"subscriber_retention_ms":5.0}`, `{"subscriber_retention_ms":"5"}`, `{"subscriber_retention_ms":31536000001}`,
 		`{"run_jobs_in":"enqueuer"}`, `{"run_jobs_in":"x"}`, `{"observers":{"activation_timeout_ms":1,"observer_grace_ms":0}}`, `{"observers":{"activation_timeout_ms":0}}`,
 		`{"queue_configs":{"a":null,"b":{},"c":{"type":"fifo","message_group_field":"g","concurrency":65536,"on_dead_letter":"block","redeliver_on_engine_restart":true}}}`,
-		`{"queue_configs":{"a":{"concurrency":0}}}`, `{"queue_configs":{"a":{"type":"concurrent"}}}`, `{"queue_configs":{"a":{"frob":1}}}`, `{"queue_configs":[]}`, `{"queue_configs":{"a":3}}`,
+		`{"queue_configs":{"a":{"concurrency":0}}}`, `{"queue_configs":{"a":{"type":"concurrent"}}}`, `{"queue_configs":{"a":{"type":"lifo"}}}`, `{"queue_configs":{"a":{"frob":1}}}`, `{"queue_configs":[]}`, `{"queue_configs":{"a":3}}`,
 		`{"brokers":{"a":{"name":"rabbitmq","state":"draining","config":{"prefix":"x"}}},"routes":[{"pattern":"/topic/a","broker":"builtin"}]}`,
 		`{"brokers":{}}`, `{"brokers":{"a":{}}}`, `{"brokers":{"a":null}}`, `{"brokers":{"a":{"name":"builtin"}}}`, `{"brokers":{"a":{"name":"rabbitmq","state":"off"}}}`,
 		`{"brokers":{"a":{"name":"rabbitmq","frob":1}}}`, `{"brokers":{"a":{"name":"rabbitmq","config":{"store_method":"x"}}}}`, `{"brokers":null}`, `{"brokers":[]}`,

@@ -58,7 +58,7 @@ var endpoints = map[audience][]string{
 	},
 	operators: {
 		"wb.v1.execution.skip.*",
-		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
+		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove", "wb.v1.registry.observer.expire",
 		"wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
 		"wb.v1.dlq.edit",
@@ -82,7 +82,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",
 		"wb.v1.router.shard.*.pause", "wb.v1.router.shard.*.resume", "wb.v1.router.shard.*.peek", "wb.v1.router.shard.*.running", "wb.v1.router.shard.*.purge", "wb.v1.router.shard.*.cancel",
-		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue",
+		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue", "wb.v1.router.shard.*.expire-subscriber",
 		"wb.v1.router.shard.*.await-definitions", "wb.v1.router.shard.*.permits",
 		"wb.v1.router.shard.*.set-options", "wb.v1.router.shard.*.status", "wb.v1.retry.shard.*.find", "wb.v1.dlq.shard.*.find",
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply", "wb.v1.router.shard.*.dlq-fifo-queues",

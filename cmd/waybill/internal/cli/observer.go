@@ -17,7 +17,7 @@ import (
 type observerCmd struct {
 	Ls     observerLsCmd     `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
 	Show   observerShowCmd   `cmd:"" help:"Show a durable topic subscriber or consumer group."`
-	Expire observerExpireCmd `cmd:"" help:"Stop storing messages for an offline observer or group member."`
+	Expire observerExpireCmd `cmd:"" help:"Stop storing messages for an offline subscriber."`
 	Rm     observerRmCmd     `cmd:"" help:"Remove offline observers and consumer groups."`
 	Match  filterTestCmd     `cmd:"" help:"Check whether a message filter matches a JSON document."`
 }

@@ -34,7 +34,7 @@ func TestWithSecrets_AppliesOptions(t *testing.T) {
 		"{name: rabbitmq}": {delay: driver.DelayExact},
 		"{name: rabbitmq, config: {delay: native, queue_mode: standard}}": {delay: driver.DelayExact},
 		"{name: rabbitmq, config: {delay: mesh, queue_mode: fifo}}":       {delay: driver.DelayMesh, fifo: true},
-		"{name: rabbitmq, config: {queue_mode: FIFO}}":                    {delay: driver.DelayExact},
+		"{name: rabbitmq, config: {queue_mode: FIFO}}":                    {delay: driver.DelayExact, fifo: true},
 		"{name: rabbitmq, config: {queue_mode: x}}":                       {delay: driver.DelayExact},
 		"{name: artemis, config: {delay: mesh}}":                          {delay: driver.DelayMesh},
 		"{name: pulsar, config: {negative_ack_redelivery_delay_ms: 5}}":   {delay: driver.DelayFixed, retryDelay: 5 * time.Millisecond},

@@ -28,16 +28,16 @@ type Queue struct {
 	recovery
 	suspension
 
-	// Delayed counts the paused entries that have a unique key. They stay in the shard instead of moving to the
-	// retry service, so the shard reports them as delayed.
-	Delayed int32
-
 	hasRemoteState  bool // see MarkRemoteState
 	expectsMessages bool // see ExpectMessages
 	mayGetFinal     bool // see SetMayGetFinal
 	halt            Halt
 	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
 	AwaitsRoom bool
+
+	// Delayed counts the paused entries that have a unique key. They stay in the shard instead of moving to the
+	// retry service, so the shard reports them as delayed.
+	Delayed int32
 
 	Name   string
 	table  *Table        // nil once the queue is deleted
