@@ -85,6 +85,17 @@ func (s *suite) filtersOnly() {
 	s.expectCounters(s.observerQueue(topic, "a"), 10, 4, 6)
 }
 
+// filtersBesideUnfiltered checks that a member's filter applies although another member of its group has none.
+func (s *suite) filtersBesideUnfiltered() {
+	topic := s.topic()
+	narrow, wide := s.worker(filtered(topic, "@g", `{"input":{"$eq":"mine"}}`)), s.worker(filtered(topic, "@g", `{}`))
+	for _, payload := range []string{`"other"`, `"other"`, "NaN", `"other"`} {
+		s.publishTopic(topic, []byte(payload))
+		wide.expect(payload).end(protocol.Acknowledged)
+	}
+	narrow.expectNothing("that its filter excludes")
+}
+
 // filtersChange checks that an observer's backlog is matched against the filter with which it
 // reconnects.
 func (s *suite) filtersChange() {

@@ -216,7 +216,10 @@ func (s *suite) topicFiltered() {
 		equal(s, "payload", string(d.Data), want)
 		d.end(protocol.Acknowledged)
 	}
-	s.expectCounters(s.observerQueue(topic, "some"), 4, 2, 2)
+	s.eventually("one filtered message, and the rejection of the one that is not JSON", func() bool {
+		n := s.queueNamed(s.observerQueue(topic, "some")).Counters
+		return n[wire.CountPublished] == 4 && n[wire.CountAcknowledged] == 2 && n[wire.CountFiltered] == 1 && n[wire.CountRejected] == 1
+	})
 }
 
 // topicDisconnect checks that delivery resumes after a lost connection without operator action.

@@ -173,6 +173,7 @@ var parallelCases = []testCase{
 	{"TopicDeadLetters", (*suite).topicDeadLetters},
 	{"Filters", (*suite).filters},
 	{"FiltersOnly", (*suite).filtersOnly},
+	{"FiltersBesideUnfiltered", (*suite).filtersBesideUnfiltered},
 	{"Offline_StableNames", (*suite).stableNamesAreKept},
 	{"Offline_FilterIsReplaced", (*suite).offlineFilterIsReplaced},
 	{"HeadOfLine_OfflineFilter", withBacklog((*suite).pastOfflineFilter, smallBacklog)},

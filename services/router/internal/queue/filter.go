@@ -38,27 +38,23 @@ func (c *Consumer) setFilter(s *wire.Subscription) {
 }
 
 // rebuildFilters collects the distinct filters of the queue's consumers, followed by those of its offline members. The
-// list is empty if there is no consumer, or if any consumer accepts all messages.
+// list is empty if every consumer accepts all messages, or if there is none.
 func (q *Queue) rebuildFilters() {
 	if q.Jobs != nil {
 		return // jobs are not filtered
 	}
 	q.requeueDeferred(true)
 	q.filtering.Edit().filters = nil
+	if !slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return !c.filter.MatchesAll() || c.invalidFilter }) {
+		return
+	}
 	for _, c := range q.Consumers {
-		if c.filter.MatchesAll() && !c.invalidFilter {
-			q.filtering.Edit().filters = nil
-			return
-		}
 		c.filterIndex = slices.IndexFunc(q.filtering.Get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
 		if c.filterIndex < 0 {
 			c.filterIndex = len(q.filtering.Get().filters)
 			filtering := q.filtering.Edit()
 			filtering.filters = append(filtering.filters, c.filter)
 		}
-	}
-	if len(q.Consumers) == 0 {
-		return
 	}
 	for _, text := range q.Absence().Filters {
 		f, err := filter.Compile([]byte(text))
