@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -174,11 +175,7 @@ func (c *configShowCmd) Run(a *app) error {
 	if a.flags.JSON {
 		return a.show(stored, nil)
 	}
-	var shown any = stored.Config
-	if c.Set {
-		shown = stored.Set
-	}
-	text, err := yamlOf(shown)
+	text, err := c.format(&stored)
 	if err != nil {
 		return err
 	}
@@ -189,6 +186,24 @@ func (c *configShowCmd) Run(a *app) error {
 	}
 	a.printf("%s", strings.TrimSuffix(text, "\n"))
 	return nil
+}
+
+// format returns the configuration as YAML. It omits the defaults of named queues, because applying them would override
+// the options that applications have declared.
+func (c *configShowCmd) format(stored *wire.StoredConfig) (string, error) {
+	if c.Set {
+		return yamlOf(stored.Set)
+	}
+	const queuesKey = "queue_configs"
+	var all, set map[string]json.RawMessage
+	data, err := json.Marshal(stored.Config)
+	if err := cmp.Or(err, json.Unmarshal(data, &all), json.Unmarshal(stored.Set, &set)); err != nil {
+		return "", err
+	}
+	if all[queuesKey] = set[queuesKey]; set[queuesKey] == nil {
+		delete(all, queuesKey)
+	}
+	return yamlOf(all)
 }
 
 // yamlOf formats value as YAML, using its JSON field names.
