@@ -89,7 +89,9 @@ class EndingsTest(unittest.TestCase):
         for destination, payload in cursor.execute.call_args.args[1], asyncpg.execute.call_args.args[1:]:
             self.assertEqual((destination, json.loads(payload)), ("/start/E", want))
         for run in ask.start_tx(cursor, "t"), app.start_tx(cursor, []):
-            self.assertIn(f"/start/{run.id}", [call.args[1][0] for call in cursor.execute.call_args_list])
+            self.assertIn(
+                f"/start/{run.id}", [call.args[1][0] for call in cursor.execute.call_args_list if call.args[1]]
+            )
 
     def test_misuse_is_refused(self):
         def extra(end: RunEnd, n: int = 0): ...

@@ -162,10 +162,10 @@ def test_failures(waybill_mesh):
     until(lambda: fetched(waiting).errors)
     waiting = fetched(waiting)
     assert (waiting.status, waiting.args, waiting.started_at >= waiting.enqueued_at) == ("READY", [1], True)
-    for kind, error in ("large", "exceeds the limit"), ("inexact", "total"):
+    for kind, error in ("large", "the limit"), ("inexact", "total"):
         result = finished(unkept.enqueue(kind))
-        assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
-        pytest.raises(ValueError, getattr, result, "return_value").match(error)
+        assert (result.status, result.attempts) == ("FAILED", 1)
+        assert error in result.errors[-1].traceback
 
 
 def test_values_are_converted_as_django_does(waybill_mesh):

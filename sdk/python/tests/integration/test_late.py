@@ -27,6 +27,6 @@ def test_late_emits_fail_their_run_until_a_redrive(waybill_mesh, worker, tmp_pat
     until((tmp_path / "emitted-True").exists)
     assert rejected.status().failed == 1
 
-    subprocess.run([os.environ["WAYBILL_PROGRAM"], "dlq", "redrive", "--execution", run.id, "--yes"], check=True)
+    subprocess.run([os.environ["WAYBILL_PROGRAM"], "dlq", "redrive", "--execution", run.id], check=True)
     until(lambda: run.status().state == "succeeded")
     assert run.result(TIMEOUT) == 100_003

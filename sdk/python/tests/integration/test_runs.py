@@ -7,6 +7,7 @@ import gc
 import pickle
 import queue
 import runpy
+import threading
 import weakref
 from types import SimpleNamespace
 
@@ -99,6 +100,25 @@ def test_chat_takes_one_turn_per_message_and_accepts_a_correction(p, ends, waybi
     until(correct)
     assert run.result(TIMEOUT) == ["a b a"]
     assert (ends.next().untaken_signals, run.status().untaken_signals) == (1, {"mesage": 1})
+
+
+def test_end_job_follows_the_thread_of_a_cancelled_stage(p, ends, waybill_mesh):
+    began, may_charge, charged = threading.Event(), threading.Event(), []
+
+    def charge():
+        began.set()
+        charged.append(may_charge.wait(TIMEOUT))
+
+    @p.app.stage()
+    async def pay() -> None:
+        await asyncio.to_thread(charge)
+
+    waybill_mesh.serve(p.app)
+    run = pay.using(on_end=ends.job).start()
+    assert began.wait(TIMEOUT)
+    run.cancel()
+    threading.Timer(0.5, may_charge.set).start()
+    assert (ends.next().outcome, charged) == ("cancelled", [True])
 
 
 def test_end_job_receives_each_outcome(p, ends, waybill_mesh):

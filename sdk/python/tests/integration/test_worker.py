@@ -79,7 +79,7 @@ def test_failure_affects_only_its_own_message(worker):
     assert death(jobs.fail.enqueue("reject")).reason == "rejected"
     snoozed = jobs.fail.enqueue("snooze")
     until(lambda: snoozed.status().state == "delayed")
-    pytest.raises(waybill.ResultNotKept, jobs.fail.enqueue("object").result, TIMEOUT)
+    assert "could not be encoded" in death(jobs.fail.enqueue("object")).error
     with pytest.raises(waybill.WaybillError, match=r"UNSUPPORTED: jobs\.compute is a job"):
         jobs.app.client.call("jobs", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT)
     for _ in range(3):  # as if the kernel had run out of memory

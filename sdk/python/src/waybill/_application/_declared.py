@@ -1,5 +1,6 @@
 """What jobs and stages have in common: their signature, their encoding and the run of their handler."""
 
+import asyncio
 import contextlib
 import copy
 import dataclasses
@@ -22,7 +23,7 @@ from waybill._client._handle import Handle
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Incompatible, Reject, check_returned, invalid
+from waybill._wire._errors import Cancelled, Incompatible, Reject, check_returned, invalid
 from waybill._wire._message import Destination, Job, PublishOptions
 from waybill._wire._options import HandlerOptions
 
@@ -197,14 +198,18 @@ class Declared[**P, C, R]:
         function: Callable[..., object] = self._function
         with Scope(argument, blobs or self._app._blobs, self._package) as scope:
             data = run_inline(scope.resolve(scope.delivery.data, _BLOCKING))
-            with self._invoke(scope, data, results) as invocation:
-                result = function(*_setup.arguments(self._hook), **invocation.arguments)
-                if inspect.iscoroutine(result):
-                    result.close()
-                    remedy = "declare it, or its decorator, with async def"
-                    raise Reject(f"the {self._key} has returned a coroutine: {remedy}")
-                invocation.result = check_returned(result)
-            output = run_inline(scope.finish(self._encode_result(invocation.result), _BLOCKING))
+            try:
+                with self._invoke(scope, data, results) as invocation:
+                    result = function(*_setup.arguments(self._hook), **invocation.arguments)
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        remedy = "declare it, or its decorator, with async def"
+                        raise Reject(f"the {self._key} has returned a coroutine: {remedy}")
+                    invocation.result = check_returned(result)
+                output = run_inline(scope.finish(self._encode_result(invocation.result), _BLOCKING))
+            except Exception, asyncio.CancelledError, Cancelled:
+                run_inline(scope.outlast_cancellation(_BLOCKING))
+                raise
             return self._omit_unread(output, scope.delivery)
 
     async def _run_async(
@@ -213,10 +218,14 @@ class Declared[**P, C, R]:
         function: Callable[..., Any] = self._function
         with Scope(argument, blobs or self._app._blobs, self._package) as scope:
             data = await scope.resolve(scope.delivery.data, _AWAITING)
-            with self._invoke(scope, data, results) as invocation:
-                result = await function(*_setup.arguments(self._hook), **invocation.arguments)
-                invocation.result = check_returned(result)
-            output = await scope.finish(self._encode_result(invocation.result), _AWAITING)
+            try:
+                with self._invoke(scope, data, results) as invocation:
+                    result = await function(*_setup.arguments(self._hook), **invocation.arguments)
+                    invocation.result = check_returned(result)
+                output = await scope.finish(self._encode_result(invocation.result), _AWAITING)
+            except Exception, asyncio.CancelledError, Cancelled:
+                await scope.outlast_cancellation(_AWAITING)
+                raise
             return self._omit_unread(output, scope.delivery)
 
     def _omit_unread(self, output: bytes | Unencodable, delivery: Delivery) -> bytes | Unencodable:

@@ -193,6 +193,11 @@ class Scope:
             await self._upload(result, waiter)
         return result
 
+    async def outlast_cancellation(self, waiter: Waiter) -> None:
+        """Wait for the work of a stage whose message was cancelled. Its reply lets the run's `on_end` job start."""
+        while self._background and self.delivery.cancel_reason == "cancelled" and self._background.unfinished():
+            await waiter.sleep(_MAX_PAUSE / 50)
+
     async def _await_background(self, background: _background.Background, waiter: Waiter) -> None:
         """Wait for the work that can still emit. Raises if a message may have been lost."""
         pause, warn_at = _MIN_PAUSE, monotonic() + _BACKGROUND_WARNING

@@ -277,10 +277,10 @@ def encode_signal(name: str, value: object, id: str | None = None, replace: bool
     if value is None:
         raise invalid(f"invalid value None of the signal {name!r}: pass another JSON value, or omit it to send True")
     try:
-        size = len(json.dumps(value, allow_nan=False, separators=(",", ":")))
+        text = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
     except (TypeError, ValueError) as error:
         raise invalid(f"invalid value of the signal {name!r}: {error}; convert it to JSON's own types") from None
-    if size > _MAX_SIGNAL_BYTES:
+    if (size := len(text.encode(errors="surrogatepass"))) > _MAX_SIGNAL_BYTES:
         text = f"the signal's value of {size} bytes exceeds the limit of {_MAX_SIGNAL_BYTES}: send a reference to it"
         raise WaybillError(Code.PAYLOAD_TOO_LARGE, text)
     fields = {"name": name, "value": value}

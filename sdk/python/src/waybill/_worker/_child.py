@@ -13,7 +13,7 @@ import sys
 import threading
 from collections.abc import Collection, Coroutine
 from multiprocessing.connection import Connection
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, BinaryIO, NamedTuple
 
 from waybill._application import _background, _setup
@@ -21,17 +21,19 @@ from waybill._application._app import App
 from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
-from waybill._client._core import BlockingWaiter
+from waybill._client._core import BlockingWaiter, Connector, Core
 from waybill._client._interruption import Detector
 from waybill._client._publisher import Outgoing
 from waybill._client._wait import IS_IN_HANDLER
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import CancelReason, Delivery
-from waybill._wire._errors import Code, WaybillError, error_text, invalid
+from waybill._wire._errors import Code, WaybillError, error_text, invalid, is_transient
 from waybill._wire._failure import Failure
 from waybill._worker import _files, _logging, _messages, _stack_probe, _telemetry
 
 _EXIT_TIMEOUT = 5
+_FAILOVER_TIMEOUT = 25
+_CONNECT_PAUSE = 0.25
 
 NUMBER, STARTED_AT, ENDED_AT, PID = range(4)
 """The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
@@ -174,7 +176,7 @@ class _Child:
         latest[ENDED_AT] = monotonic()
 
         def publish_late(item: Outgoing) -> None:
-            run_inline(handler._app._connector.open(BlockingWaiter())).publish_blocking(item)
+            _connect_during_outage(handler._app._connector).publish_blocking(item)
 
         succeeds = not isinstance(result, Failure) and delivery.cancel_reason in (None, "shutdown")
         frame = follow_ups.take(publish_late if succeeds else None) if follow_ups else b""
@@ -186,6 +188,18 @@ class _Child:
         self._task = task = self._loop.create_task(coroutine)
         self._apply_cancellation()
         return self._loop.run_until_complete(task)
+
+
+def _connect_during_outage(connector: Connector) -> Core:
+    """Connect, and outlast an outage for as long as a publish does."""
+    deadline = monotonic() + _FAILOVER_TIMEOUT
+    while True:
+        try:
+            return run_inline(connector.open(BlockingWaiter()))
+        except WaybillError as error:
+            if connector.is_closed or not is_transient(error) or monotonic() >= deadline:
+                raise
+        sleep(_CONNECT_PAUSE)
 
 
 def _peak_bytes() -> int:
