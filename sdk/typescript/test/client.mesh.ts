@@ -37,7 +37,7 @@ test("a function's output is its JSON result, also for a client that has only th
 });
 
 test("a route handler's output is its result, and never causes a second run", async () => {
-  const outputs: Record<string, unknown> = { text: "ä", large: Buffer.alloc((256 << 10) + 1), bigint: 1n };
+  const outputs: Record<string, unknown> = { text: "ä", large: Buffer.alloc((1 << 20) + 1), bigint: 1n };
   const runs: string[] = [];
   const handler: Handler = (d) => {
     runs.push(d.text());
@@ -47,8 +47,8 @@ test("a route handler's output is its result, and never causes a second run", as
   const publish = async (data: string) => (await producer.publish(queue("E", "a.b"), data)).handle;
   assert.equal(await textOf(await publish("text")), "ä");
   assert.equal(await textOf(await publish("none")), "");
-  await assert.rejects((await publish("large")).result(), hasEnded("PAYLOAD_TOO_LARGE", "succeeded"));
-  await assert.rejects((await publish("bigint")).result(), hasEnded("PAYLOAD_TOO_LARGE", "succeeded"));
+  await assert.rejects((await publish("large")).result(), hasEnded("FUNCTION_FAILED", "dead"));
+  await assert.rejects((await publish("bigint")).result(), hasEnded("FUNCTION_FAILED", "dead"));
   assert.deepEqual(runs, ["text", "none", "large", "bigint"]);
 });
 

@@ -1,6 +1,7 @@
 import { type Client, type Link, open } from "../client/client.js";
 import type { Executor } from "../client/consumer.js";
 import { type Control, type Invocation, invoke } from "../client/invoke.js";
+import { publishThrough } from "../client/late-emits.js";
 import { type ConnectOptions, encodeQueueOptions, rules } from "../client/options.js";
 import type { Transaction } from "../client/transaction.js";
 import { authFromEnv } from "../wire/auth.js";
@@ -320,7 +321,13 @@ export class App {
   /** @internal Runs a handler in this process. The app must declare the invocation's source. */
   invoke(invocation: Invocation, control: Control): Promise<Settlement> {
     const { target } = this.declarations.get(invocation.source) as Declaration<never, unknown>;
-    return invoke(target, invocation, control, this.log, async (late) => (await this.client()).publishLate(late));
+    return invoke(
+      target,
+      invocation,
+      control,
+      this.log,
+      publishThrough(() => this.client()),
+    );
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */

@@ -65,7 +65,8 @@ export interface Target {
   readonly ignoresResults?: (route: string) => boolean;
 }
 
-const maxResultBytes = 1 << 20; // the mesh applies the lower limit of joins and runs
+const maxResultBytes = 1 << 20;
+const maxJoinResultBytes = 256 << 10; // the mesh applies it to a result that a join or run needs
 const maxReasonBytes = 1 << 10;
 const outageSnoozeMs = 5000;
 const outageWarningIntervalMs = 30_000;
@@ -119,7 +120,9 @@ export function invoke(
       if (!isUnread) log.warn("failed to encode the result; not keeping it", failureFields(invocation, error));
       if (target.encodeResult) settlement = unencodableResult(error, room);
     }
-    if (isUnread && settlement.result?.length !== settlement.resultSize) settlement = acknowledged;
+    const { resultSize = 0 } = settlement;
+    const isUsable = (settlement.result?.length ?? 0) === resultSize && resultSize <= maxJoinResultBytes;
+    if (isUnread && !isUsable) settlement = acknowledged;
     if (followUps) settlement = { ...settlement, followUps };
     const large = (result ? [...messages, result] : messages).filter(({ blob }) => blob);
     if (large.length === 0) return settlement;

@@ -1,12 +1,14 @@
 // Follow-ups that a handler emits after it has returned. See "Late messages" in docs/how-to/pipelines.md.
 
-import { limitOf } from "../wire/async.js";
-import { errorText } from "../wire/errors.js";
+import { limitOf, sleep } from "../wire/async.js";
+import { errorText, isTransient } from "../wire/errors.js";
 import { type FollowUp, type Headers, lateHeaders } from "../wire/follow-ups.js";
 import type { Logger } from "../wire/logger.js";
 import { type Destination, queue } from "../wire/message.js";
 
 const uploadTimeoutMs = 60_000;
+const connectTimeoutMs = 25_000;
+const connectPauseMs = 250;
 
 /** A late follow-up in the form of a publish. */
 export interface LateMessage {
@@ -16,6 +18,20 @@ export interface LateMessage {
 }
 
 export type PublishLate = (message: LateMessage) => Promise<unknown>;
+
+/** Returns a PublishLate that connects at its first use. It outlasts an outage for as long as a publish does. */
+export function publishThrough(connect: () => Promise<{ publishLate: PublishLate }>): PublishLate {
+  return async (message) => {
+    const deadline = performance.now() + connectTimeoutMs;
+    for (;;) {
+      const client = await connect().catch((error: unknown) => {
+        if (!isTransient(error) || performance.now() >= deadline) throw error;
+      });
+      if (client) return client.publishLate(message);
+      await sleep(connectPauseMs, undefined);
+    }
+  };
+}
 
 /** Sends the late follow-ups of one acknowledged delivery to the mesh, which stores each as a dead letter. */
 export class LateEmits {
