@@ -71,7 +71,7 @@ type closeInput struct {
 type Signal struct {
 	Name    string          `json:"name" minLength:"1" maxLength:"128" doc:"The signal's name: printable ASCII without spaces."`
 	Value   json.RawMessage `json:"value,omitempty" doc:"Any JSON value except null, at most 16 KiB. The default is true."`
-	ID      string          `json:"id,omitempty" doc:"Distinguishes the signals of one name, at most 256 bytes. A repetition with the same name and id changes nothing."`
+	ID      string          `json:"id,omitempty" minLength:"1" doc:"Distinguishes the signals of one name, at most 256 bytes. A repetition with the same name and id changes nothing."`
 	Replace bool            `json:"replace,omitempty" doc:"Correct the value of the signal with this name and id, whose message is a dead letter or was handed back, and run that message again."`
 }
 

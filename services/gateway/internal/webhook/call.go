@@ -2,6 +2,7 @@ package webhook
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -257,7 +258,7 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 		r.Header.Set(HeaderPrefix+name, value)
 	}
 	for _, name := range PassthroughHeaders {
-		if value := m.headers[name]; value != "" {
+		if value := cmp.Or(m.headers[name], r.Header.Get(HeaderPrefix+name)); value != "" { // in any case
 			r.Header.Del(HeaderPrefix + name)
 			r.Header.Set(name, value)
 		}

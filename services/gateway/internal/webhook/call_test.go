@@ -74,7 +74,7 @@ func TestNewRequest_LabelsJSON(t *testing.T) {
 		{`{"total": 500`, "", "application/octet-stream"},
 		{"", "", "application/octet-stream"},
 	} {
-		m := message{&client.Delivery{Data: []byte(c.payload)}, map[string]string{"content-type": c.published}}
+		m := message{&client.Delivery{Data: []byte(c.payload)}, map[string]string{"Content-Type": c.published}}
 		r, err := newRequest(t.Context(), new(record), []signingKey{{Secret: secretA}}, m, time.Now())
 		if err != nil {
 			t.Fatal(err)

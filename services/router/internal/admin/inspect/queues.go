@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -133,7 +134,8 @@ func (in *Inspector) exists(name string) bool {
 // Listeners have no such options.
 func (in *Inspector) withPolicy(info wire.QueueInfo) wire.QueueInfo {
 	if name, _ := scope.ParseSubscriber(info.Queue); name.Kind != scope.KindListener {
-		info.Effective = new(in.effectivePolicy(&wire.Subscription{Queue: info.Queue}))
+		_, group, _ := strings.Cut(info.Queue, "::@") // a webhook's subscription has the name of its group, and its own defaults
+		info.Effective = new(in.effectivePolicy(&wire.Subscription{Queue: info.Queue, Name: group}))
 	}
 	return info
 }

@@ -22,6 +22,17 @@ func TestCanonical_IgnoresFormatting(t *testing.T) {
 	}
 }
 
+func TestCanonical_DoesNotCountEscapes(t *testing.T) {
+	for escape, bytes := range map[string]int{`\u003c`: 1, `\u6f22`: 3} {
+		fitting := (clientwire.MaxSignalBytes - len(`""`)) / bytes
+		for n, want := range map[int]protocol.Code{fitting: "", fitting + 1: protocol.CodePayloadTooLarge} {
+			if _, err := Canonical([]byte(`"` + strings.Repeat(escape, n) + `"`)); protocol.CodeOf(err) != want {
+				t.Errorf("%d times %s: got %v, want the code %q", n, escape, err, want)
+			}
+		}
+	}
+}
+
 func TestCanonical_RefusesInvalidValue(t *testing.T) {
 	for value, want := range map[string]protocol.Code{
 		"null": protocol.CodeInvalidArgs,
