@@ -185,7 +185,7 @@ func queueKeys() []Key {
 			Doc: "Shortens each retry delay at random: equal by up to a half, and full by up to seven eighths. If unset, it is none.",
 		},
 		{Name: "timeout_ms", Kind: Number, Default: d.TimeoutMs, Min: 1, Max: maxMillis, Doc: "Timeout of each attempt, in milliseconds."},
-		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; it cannot be changed later."},
+		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; a definition cannot change it later."},
 		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
 		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
 		{Name: "rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},

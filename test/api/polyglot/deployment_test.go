@@ -54,10 +54,12 @@ func TestApp_DeploysAndRollsBack(t *testing.T) {
 			d.drainUnderLoad()
 			d.checkOptions(optionsV2)
 
+			// A rollback applies once the last worker of version 2 has stopped.
 			first = d.replaceWorker(first, 1)
-			d.checkOptions(optionsV1)
+			d.checkOptions(optionsV2)
 			d.producers = []*orderProducer{oldProducer}
 			second = d.replaceWorker(second, 1)
+			d.loadUntil("the rollback of the options", func() bool { return d.options("shop.charge") == optionsV1 })
 
 			// A canary's options end with the canary.
 			canary := d.startWorker(2)

@@ -18,8 +18,9 @@ func TestPublish_ExpiresMessages(t *testing.T) {
 		m := m.For(t)
 		d := l.start(t, m.URL, nil)
 		message := object{"to": queue(l.name, "jobs"), "data": "x"}
+		past := time.Now().Add(-time.Hour).UnixMilli()
 		for _, expiry := range []object{
-			{"ttl_ms": time.Hour.Milliseconds()}, {"expires_at_ms": time.Now().Add(time.Hour).UnixMilli()}, {"ttl_ms": 1}, {"expires_at_ms": 1000},
+			{"ttl_ms": time.Hour.Milliseconds()}, {"expires_at_ms": time.Now().Add(time.Hour).UnixMilli()}, {"ttl_ms": 1}, {"expires_at_ms": past},
 		} {
 			d.must("publish", with(message, expiry))
 		}
@@ -27,7 +28,7 @@ func TestPublish_ExpiresMessages(t *testing.T) {
 			q := m.Queue(l.name, "jobs")
 			return q.Ready == 2 && q.Counters[wire.CountExpiredUnstarted] == 2
 		})
-		for _, invalid := range []object{{"ttl_ms": -1}, {"ttl_ms": 1, "expires_at_ms": 1000}, {"delay_ms": 5000, "expires_at_ms": 1000}} {
+		for _, invalid := range []object{{"ttl_ms": -1}, {"ttl_ms": 1, "expires_at_ms": past}, {"delay_ms": 5000, "expires_at_ms": past}} {
 			d.mustFail(protocol.CodeInvalidArgs, "publish", with(message, invalid))
 		}
 	})

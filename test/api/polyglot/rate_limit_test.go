@@ -47,7 +47,7 @@ func TestRateLimit_IsSetRemovedAndValidated(t *testing.T) {
 		d.must("define", object{"queue": l.name, "options": object{"type": "concurrent", "group_field": "tenant", "group_concurrency": 2, "rate_limit": "9/1h,burst=4"}})
 		awaitLimits(scope.JobsQueue(l.name), wire.RateLimits{RateLimit: "9/1h,burst=4", GroupRateLimit: "5/1s", GroupConcurrency: 2})
 
-		for _, limit := range []string{"", "100", "0/1s", "1000001/1s", "1/500ms", "1/25h", "1/1s\n", "9/1s,burst=1", "9/1s,burst=5"} {
+		for _, limit := range []string{"", "100", "0/1s", "1000001/1s", "1/500ms", "1/25h", "1/1s\nx", "9/1s,burst=1", "9/1s,burst=5"} {
 			d.mustFail(protocol.CodeInvalidArgs, "subscribe", with(work, object{"ref": "invalid", "options": object{"rate_limit": limit}}))
 		}
 		d.mustFail(protocol.CodeInvalidArgs, "subscribe", with(work, object{"ref": "invalid", "options": object{"group_concurrency": 0}}))

@@ -24,6 +24,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/deploy/skew/backlog"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -226,8 +227,10 @@ func (w *savedWork) finishSubscriptions() {
 		t.Errorf("got the observers %v, want %v", got, want)
 	}
 	w.do("pub topic orders event-3")
-	c, err := w.app.Client(ctx)
-	must(t, err)
+	// The ids are reserved for the name of the worker that has saved the data.
+	var billing wire.ObserverInfo
+	w.read("observer show "+offlineObserver, &billing)
+	c := harness.Connect(t, w.url, client.Auth(natsauth.Options{NKey: w.key("worker")}), client.Name(strings.TrimPrefix(billing.Owner.WorkerName, "worker/")))
 	for name, identity := range map[string]client.WorkOption{
 		"billing": client.ObserverID("billing"), "mailers": client.ConsumerGroup("mailers"), "audit": client.ObserverID("audit"),
 	} {

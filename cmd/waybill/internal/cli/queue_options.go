@@ -40,7 +40,7 @@ type optionFlags struct {
 	IncompatibleGrace *config.DurationMs `json:"incompatible_grace_ms,omitempty" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default 1h."`
 	ResultTTL         *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
 	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" type:"size" help:"Maximum total size of the kept results; the oldest are evicted. Default 256MiB."`
-	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default 30s on the builtin broker and forever on other durable brokers."`
+	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default forever with an id, a consumer group or a webhook, and otherwise 30s."`
 }
 
 // addTo adds the flags that are set to patch, and makes all of its values canonical.

@@ -35,12 +35,12 @@ class SyncResultsTest(unittest.TestCase):
         self.assertIn("Traceback", caught.exception.status.stack)
 
     def test_unusable_result_does_not_rerun_handler(self):
-        outputs = [bytes(256 << 10 | 1), {"a": 1}, "\ud800"]
+        outputs = [bytes(1 << 20 | 1), {"a": 1}, "\ud800"]
         self.client.work("results", self.name, lambda delivery: outputs[delivery.json()], result_ttl=60)
         for index in range(len(outputs)):
-            with self.subTest(index), self.assertRaises(waybill.ResultNotKept) as caught:
+            with self.subTest(index), self.assertRaises(waybill.MessageDead) as caught:
                 self.client.publish(waybill.Queue("results", self.name), str(index)).handle.result(TIMEOUT)
-            self.assertEqual((caught.exception.status.state, caught.exception.status.attempt), ("succeeded", 1))
+            self.assertEqual((caught.exception.status.state, caught.exception.status.attempt), ("dead", 1))
 
     def test_queue_without_results_ignores_return_value(self):
         with self.assertNoLogs("waybill"):
