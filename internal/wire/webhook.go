@@ -14,7 +14,7 @@ const DefaultWebhookTimeoutMs = 30000
 // WebhookRetryPeriod is how long after its first failure a webhook's message is retried, unless max_retries is set.
 const WebhookRetryPeriod = 24 * time.Hour
 
-// WebhookPrefix, followed by a webhook's name, is the name of its subscription and of its default consumer group.
+// WebhookPrefix and a webhook's name form the name of its subscription and of its default consumer group.
 const WebhookPrefix = "webhook:"
 
 // IsWebhook reports whether s has the name of a webhook's subscription. Other subscriptions are by default named after

@@ -77,7 +77,8 @@ func (a *App) prepareClose(ctx context.Context, execution string, final *outgoin
 	if err := s.complete(a, final); err != nil {
 		return nil, err
 	}
-	return s, s.storeBlobs(ctx)
+	err := s.storeBlobs(ctx)
+	return s, err
 }
 
 // settings describes a start or a close.

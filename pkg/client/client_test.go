@@ -21,7 +21,8 @@ func serveAccountLimit(listener net.Listener, limit int) {
 		if lines.Text() != "PING" {
 			continue
 		}
-		if pings++; pings == 2 {
+		pings++
+		if pings == 2 {
 			fmt.Fprintf(conn, info, limit)
 		}
 		fmt.Fprint(conn, "PONG\r\n")

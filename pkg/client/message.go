@@ -203,12 +203,7 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 			return nil, err
 		}
 	}
-	if m.onceKey != "" {
-		setHeader(msg, clientwire.HeaderOnceKey, m.onceKey)
-	}
-	if m.late != "" {
-		setHeader(msg, clientwire.HeaderLate, m.late)
-	}
+	m.setRunHeaders(msg)
 	if m.Priority > 0 {
 		setHeader(msg, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
@@ -216,6 +211,16 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 		injectTrace(ctx, msg)
 	}
 	return msg, nil
+}
+
+// setRunHeaders sets the headers that only a message of an execution has.
+func (m *Message) setRunHeaders(msg *nats.Msg) {
+	if m.onceKey != "" {
+		setHeader(msg, clientwire.HeaderOnceKey, m.onceKey)
+	}
+	if m.late != "" {
+		setHeader(msg, clientwire.HeaderLate, m.late)
+	}
 }
 
 // setScheduleHeaders validates DeliverAt and Delay and sets the corresponding header.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -325,7 +326,7 @@ func (p *pipeline) finish() error {
 			status, err = p.observe()
 			for _, s := range status.Signals {
 				if s.Deadline.IsZero() && !status.Finished {
-					p.signal(s.Name, fmt.Sprint(p.random.Uint64()), "x")
+					p.signal(s.Name, strconv.FormatUint(p.random.Uint64(), 10), "x")
 				}
 			}
 			if !status.Finished || status.DeletionPending {

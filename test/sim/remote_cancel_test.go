@@ -17,7 +17,8 @@ func TestCancel_OfRemoteJobSurvivesCrash(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		worker, inputs := f.connect(f.newHost("worker")), make(chan string, 3)
 		_, err := worker.Handle(f.Context(), worker.Namespace(), "send", func(ctx context.Context, input []byte) ([]byte, error) {
-			if inputs <- string(input); string(input) == "1" {
+			inputs <- string(input)
+			if string(input) == "1" {
 				<-ctx.Done()
 			}
 			return nil, nil

@@ -220,7 +220,8 @@ func TestOfflineSubscribers_GetEveryMessageAfterFailovers(t *testing.T) {
 				a.wantOffline(longestAbsence)
 				a.wantAllDelivered()
 				page, err := mesh.Call(meshtest.Context(w), w.admin, wire.OpObservers, wire.ObserversRequest{Orphans: true})
-				if w.must(err); len(page.Observers) != 1 || page.Observers[0].Receiving {
+				w.must(err)
+				if len(page.Observers) != 1 || page.Observers[0].Receiving {
 					t.Errorf("got the offline observers %+v, want one that no longer receives the topic", page.Observers)
 				}
 			})

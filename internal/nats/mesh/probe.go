@@ -60,7 +60,8 @@ func Probe(ctx context.Context, nc *nats.Conn) (*ServerInfo, error) {
 		return f, err
 	}
 	f.MaxPayload = nc.MaxPayload() // that of the account is known only after a round trip
-	return f, f.checkServer(nc)
+	err := f.checkServer(nc)
+	return f, err
 }
 
 func (f *ServerInfo) checkServer(nc *nats.Conn) error {

@@ -85,7 +85,7 @@ func (g *routeGuard) admit(storageID string, from net.Addr) bool {
 	}
 	// The other node may have created this cluster's mesh since the last read.
 	for deadline := time.Now().Add(probeTimeout / 2); g.isMeshless.Load() && time.Now().Before(deadline); {
-		time.Sleep(waitPollInterval)
+		time.Sleep(waitPollInterval) //nolint:forbidigo // the server passes no context to an authenticator
 	}
 	if !g.isMeshless.Load() {
 		g.current.CompareAndSwap(nil, &storageID)

@@ -27,7 +27,7 @@ func TestWatch_OnlyLateInterruptAborts(t *testing.T) {
 			ctx, stop := watch(t.Context(), signals, func() { isAborted = true }, func() {})
 			signals <- c.first
 			<-ctx.Done()
-			time.Sleep(c.gap)
+			synctest.Sleep(c.gap)
 			signals <- c.second
 			stop()
 			if isAborted != c.wantsAbort {

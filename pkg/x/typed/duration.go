@@ -46,7 +46,7 @@ func ParseDuration(text string) (total time.Duration, _ error) {
 		if err != nil || d > (math.MaxInt64-total)/factor {
 			return 0, errDurationRange
 		}
-		if total, rest = total+d*factor, rest[len(term[0]):]; rest == "" {
+		if total, rest = total+d*factor, rest[len(term[0]):]; rest == "" { //nolint:durationcheck // factor is a count, such as 24 for days
 			return total, nil
 		}
 	}

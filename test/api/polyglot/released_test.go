@@ -35,5 +35,5 @@ func TestReleasedTutorials_WorkUnedited(t *testing.T) {
 func TestReleasedImport_WorksUnedited(t *testing.T) {
 	t.Parallel()
 	run := installPythonSDK(t, importPackages, startPostgres(t)...)
-	run(t, "pytest", filepath.Join(exportFirstRelease(t), "sdk/python/tests/integration/test_import.py"))
+	run(t, "pytest", filepath.Join(exportFirstRelease(t), "sdk", "python", "tests", "integration", "test_import.py"))
 }

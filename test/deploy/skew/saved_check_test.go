@@ -33,7 +33,7 @@ import (
 var save = flag.Bool("save", false, "add the saved data of the baseline's format level, unless it exists")
 
 // The mesh's clock starts ten minutes after the data was saved, so the result does not depend on today's date.
-func TestSavedData_FinishesItsWorkExactly(t *testing.T) {
+func TestSavedData_FinishesItsWorkExactly(t *testing.T) { //nolint:tparallel // the other tests of this package need both cores
 	if *save {
 		saveBaseline(t)
 	}
@@ -142,7 +142,8 @@ func (w *savedWork) expectCalls(want ...string) {
 func (w *savedWork) checkUsers() {
 	for _, user := range []string{"restricted", "removed"} {
 		p := harness.Program(w.t, user, w.command(user, "pub queue open/saved.square {}"))
-		if p.Exit(harness.Timeout); !strings.Contains(p.Output(), "FORBIDDEN") {
+		p.Exit(harness.Timeout)
+		if !strings.Contains(p.Output(), "FORBIDDEN") {
 			w.t.Errorf("publish of the user %s: got %q, want FORBIDDEN", user, p.Output())
 		}
 	}

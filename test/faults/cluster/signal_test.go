@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -126,7 +127,7 @@ func TestSignals_ReleaseOneWaitEachAcrossFailovers(t *testing.T) {
 			})
 		}
 		decisions, messages = append(decisions, min(n%7, 1)), append(messages, n)
-		if got := [2]int{click("payments", approvalName(n), "", decisions[n]), click("chat", "message", fmt.Sprint(n), n)}; got != [2]int{1, 1} {
+		if got := [2]int{click("payments", approvalName(n), "", decisions[n]), click("chat", "message", strconv.Itoa(n), n)}; got != [2]int{1, 1} {
 			t.Errorf("step %d: got %v calls that stored the approval and the message, want one each", n, got)
 		}
 		if late := n / 2; click("payments", approvalName(late), "", decisions[late]) != 0 {

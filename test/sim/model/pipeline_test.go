@@ -32,6 +32,30 @@ func newJoinHistory() joinHistory {
 	return joinHistory{pipelineHistory{&History{MaxAttempts: 3, Pipelines: []*Pipeline{p}}, p}, good, dead, final}
 }
 
+func waitFor(timeout time.Duration, sentAt int64, read ...string) func(joinHistory) {
+	return func(h joinHistory) {
+		h.good.Wait, h.good.Publish, h.good.Reads = &Wait{Names: []string{"s"}, Timeout: timeout}, atSecond(0), []Read{{Interval: atSecond(2), Results: read}}
+		if len(read) > 0 {
+			h.good.Reads[0].Signal = "s"
+		}
+		h.Signals = []Signal{{Interval: atSecond(sentAt), Name: "s", Value: "1"}}
+	}
+}
+
+func alsoSent(s Signal) func(joinHistory) {
+	return func(h joinHistory) {
+		waitFor(0, 1, "1")(h)
+		h.Signals = append(h.Signals, s)
+	}
+}
+
+func alsoRead(peeks bool) func(joinHistory) {
+	return func(h joinHistory) {
+		waitFor(0, 1, "1")(h)
+		h.dead.Wait, h.dead.Reads = &Wait{Names: []string{"s"}, Peeks: peeks}, h.good.Reads
+	}
+}
+
 func TestCheck_JudgesPipelines(t *testing.T) {
 	skipAt := func(second int64) func(joinHistory) {
 		return func(h joinHistory) {
@@ -44,27 +68,6 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 	endAt := func(second int64) func(joinHistory) {
 		end := protocol.RunEnd{ID: "e", Outcome: protocol.ExecutionSucceeded, Sequence: 1}
 		return func(h joinHistory) { h.HasEndJob, h.EndJobs = true, []EndJob{{RunEnd: end, At: time.Unix(second, 0)}} }
-	}
-	wait := func(timeout time.Duration, sentAt int64, read ...string) func(joinHistory) {
-		return func(h joinHistory) {
-			h.good.Wait, h.good.Publish, h.good.Reads = &Wait{Names: []string{"s"}, Timeout: timeout}, atSecond(0), []Read{{Interval: atSecond(2), Results: read}}
-			if len(read) > 0 {
-				h.good.Reads[0].Signal = "s"
-			}
-			h.Signals = []Signal{{Interval: atSecond(sentAt), Name: "s", Value: "1"}}
-		}
-	}
-	alsoSent := func(s Signal) func(joinHistory) {
-		return func(h joinHistory) {
-			wait(0, 1, "1")(h)
-			h.Signals = append(h.Signals, s)
-		}
-	}
-	alsoRead := func(peeks bool) func(joinHistory) {
-		return func(h joinHistory) {
-			wait(0, 1, "1")(h)
-			h.dead.Wait, h.dead.Reads = &Wait{Names: []string{"s"}, Peeks: peeks}, h.good.Reads
-		}
 	}
 	for name, c := range map[string]struct {
 		change func(joinHistory)
@@ -79,17 +82,17 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 		"missing on_end job":      {func(h joinHistory) { h.HasEndJob = true }, WrongEndJobs},
 		"on_end job":              {endAt(6), ""},
 		"early on_end job":        {endAt(4), EarlyJoin},
-		"signal":                  {wait(0, 1, "1"), ""},
-		"imaginary signal":        {wait(0, 3, "1"), WrongSignal},
-		"other value":             {wait(0, 1, "2"), WrongSignal},
+		"signal":                  {waitFor(0, 1, "1"), ""},
+		"imaginary signal":        {waitFor(0, 3, "1"), WrongSignal},
+		"other value":             {waitFor(0, 1, "2"), WrongSignal},
 		"newer signal":            {alsoSent(Signal{Interval: atSecond(2), Name: "s", ID: "2", Value: "2"}), ""},
 		"overtaken signal":        {alsoSent(Signal{Interval: atSecond(0), Name: "s", ID: "2", Value: "2"}), WrongSignal},
 		"signal stored twice":     {alsoSent(Signal{Interval: atSecond(2), Name: "s", Value: "1"}), WrongSignal},
 		"signal also peeked at":   {alsoRead(true), ""},
 		"signal taken twice":      {alsoRead(false), WrongSignal},
-		"timeout":                 {wait(time.Second, 3), ""},
-		"early timeout":           {wait(3*time.Second, 5), WrongSignal},
-		"lost signal":             {wait(2*time.Second, 1), WrongSignal},
+		"timeout":                 {waitFor(time.Second, 3), ""},
+		"early timeout":           {waitFor(3*time.Second, 5), WrongSignal},
+		"lost signal":             {waitFor(2*time.Second, 1), WrongSignal},
 		"early join":              {func(h joinHistory) { h.good.Runs[0].Interval = atSecond(6) }, EarlyJoin},
 		"missing result":          {func(h joinHistory) { h.final.Reads[0].Results = nil }, WrongResults},
 		"repeated result":         {func(h joinHistory) { h.final.Reads[0].Results = []string{"good", "good"} }, WrongResults},

@@ -92,31 +92,40 @@ func (r *admittedRequest) BodyReader() io.Reader {
 // read the body itself, because huma then sets a read deadline, which would cancel a request that has no more input.
 func (r *admittedRequest) Read(p []byte) (int, error) {
 	if r.unread != nil {
-		limit := r.Operation().MaxBodyBytes
-		data, err := io.ReadAll(io.LimitReader(r.humaContext.BodyReader(), limit))
+		data, err := r.admitBody()
 		if err != nil {
 			return 0, err
-		}
-		isComplete := int64(len(data)) < limit // otherwise huma must read the whole limit to report it
-		if isComplete {
-			data = typed.TrimBOM(data)
-		}
-		structure, err := admission.Measure(data, r.unread)
-		if err == nil {
-			err = r.run(structure)
-		}
-		if err != nil {
-			return 0, problemOf(err)
-		}
-		if isComplete {
-			var problem *Problem
-			if data, problem = parseBody(r.schemas, r.Operation(), data); problem != nil {
-				return 0, problem
-			}
 		}
 		r.unread, r.body = nil, io.MultiReader(bytes.NewReader(data)) // which drops data at its end
 	}
 	return r.body.Read(p)
+}
+
+// admitBody reads and parses the body, and waits until the request may run.
+func (r *admittedRequest) admitBody() ([]byte, error) {
+	limit := r.Operation().MaxBodyBytes
+	data, err := io.ReadAll(io.LimitReader(r.humaContext.BodyReader(), limit))
+	if err != nil {
+		return nil, err
+	}
+	isComplete := int64(len(data)) < limit // otherwise huma must read the whole limit to report it
+	if isComplete {
+		data = typed.TrimBOM(data)
+	}
+	structure, err := admission.Measure(data, r.unread)
+	if err == nil {
+		err = r.run(structure)
+	}
+	if err != nil {
+		return nil, problemOf(err)
+	}
+	if isComplete {
+		var problem *Problem
+		if data, problem = parseBody(r.schemas, r.Operation(), data); problem != nil {
+			return nil, problem
+		}
+	}
+	return data, nil
 }
 
 // BodyWriter implements huma.Context.

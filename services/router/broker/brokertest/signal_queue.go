@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"strconv"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -53,7 +54,7 @@ func (s *suite) signalTakenOnce() {
 func (s *suite) signalQueue() {
 	d, w := s.startForSignals()
 	for i := range 4 {
-		s.postSignal("message", fmt.Sprint("m", i), fmt.Sprint(i))
+		s.postSignal("message", fmt.Sprint("m", i), strconv.Itoa(i))
 	}
 	equal(s, "repeated id is a duplicate", s.postSignal("message", "m1", "1"), true)
 	s.wantExecutionError(protocol.CodeConflict, clientwire.SubjectExecutionSignal, signalRequest{Name: "message", ID: "m1"})

@@ -72,7 +72,8 @@ func (d *dedupIDs) expire() {
 		if d.entries[oldest.key] == oldest.entry {
 			delete(d.entries, oldest.key)
 		}
-		if d.byOwner[oldest.owner]--; d.byOwner[oldest.owner] == 0 {
+		d.byOwner[oldest.owner]--
+		if d.byOwner[oldest.owner] == 0 {
 			delete(d.byOwner, oldest.owner)
 		}
 		if len(d.order) == 0 {

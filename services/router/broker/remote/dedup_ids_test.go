@@ -21,11 +21,11 @@ func TestDedupCache_KeepsIDsForWholeWindow(t *testing.T) {
 		for n := range 2*maxMapEntries + 1 {
 			cache.Deduplicate(publish(n), nil)
 		}
-		time.Sleep(protocol.DedupWindow)
+		synctest.Sleep(protocol.DedupWindow)
 		if err := cache.CheckRoom(publish(-1)); err != nil || !cache.IsDuplicate(publish(0)) {
 			t.Errorf("got the error %v and duplicate=%t at the end of the window, want a duplicate", err, cache.IsDuplicate(publish(0)))
 		}
-		time.Sleep(time.Second)
+		synctest.Sleep(time.Second)
 		if err := cache.CheckRoom(publish(0)); err != nil || cache.ids.entries != nil {
 			t.Errorf("got the error %v and %d IDs after the window, want none", err, len(cache.ids.entries))
 		}

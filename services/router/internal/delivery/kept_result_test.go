@@ -11,7 +11,7 @@ import (
 
 func TestCheckKeptResult_RefusesWhatCannotBeKept(t *testing.T) {
 	const limit, ledgerLimit = clientwire.MaxKeptResultBytes, 2 * clientwire.MaxKeptResultBytes
-	keeping := &queue.Queue{Policy: &queue.Policy{QueueOptions: protocol.QueueOptions{ResultTTLMs: 1}}}
+	keeping := &queue.Queue{Policy: &queue.Policy{ResultTTLMs: 1}}
 	for name, c := range map[string]struct {
 		sent             string
 		size, maxPayload int

@@ -64,7 +64,8 @@ func (ss *Strays) end(t Token) {
 	}
 	delete(ss.byToken, t)
 	ss.alarms.Remove(t)
-	if ss.counts[s.execution]--; ss.counts[s.execution] == 0 {
+	ss.counts[s.execution]--
+	if ss.counts[s.execution] == 0 {
 		delete(ss.counts, s.execution)
 		ss.changes++
 	}

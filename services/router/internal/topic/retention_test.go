@@ -29,8 +29,7 @@ func describe(f *shardtest.Fixture, b *Bindings, name string) (info wire.QueueIn
 }
 
 func TestRetention_DefaultFollowsNaming(t *testing.T) {
-	hour := wire.StoredOptions{UpdatedAt: time.Unix(1, 0)}
-	hour.Retention = "1h0m0s"
+	hour := wire.StoredOptions{UpdatedAt: time.Unix(1, 0), Retention: "1h0m0s"}
 	for name, c := range map[string]struct {
 		sub                 wire.Subscription
 		onBuiltin, onRemote bool // it still receives after longOutage

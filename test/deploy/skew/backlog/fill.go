@@ -88,7 +88,8 @@ func (f *filler) note(err error) { f.err = errors.Join(f.err, err) }
 
 func (f *filler) enqueue(ctx context.Context, text string, opts ...client.PublishOption) (id string) {
 	handle, err := f.Echo.Enqueue(ctx, Text{Text: text}, opts...)
-	if f.note(err); err != nil {
+	f.note(err)
+	if err != nil {
 		return ""
 	}
 	return handle.ID

@@ -204,7 +204,8 @@ func (t *Table) editRun(execution string, edit func(*run)) {
 		x = new(run)
 		t.runs[execution] = x
 	}
-	if edit(x); x.waits == 0 && len(x.untaken) == 0 {
+	edit(x)
+	if x.waits == 0 && len(x.untaken) == 0 {
 		delete(t.runs, execution)
 	}
 }

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log"
 	"os"
 	"time"
 
@@ -17,7 +16,8 @@ func main() {
 	id, err := backlog.New(os.Args[1], os.Args[2]).Fill(ctx)
 	cancel()
 	if err != nil {
-		log.Fatal(err)
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
 	fmt.Fprint(os.Stdout, id)
 }
