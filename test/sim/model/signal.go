@@ -67,16 +67,16 @@ func (m *Item) signalValue() (value string, isKnown bool) {
 
 // checkSignalValues checks that each signal is stored once, has one value, and is taken at most once.
 func (c *pipelineCheck) checkSignalValues() {
-	takers, wasRead := map[string]*Item{}, map[string]bool{}
+	takenBy, wasRead := map[string]*Item{}, map[string]bool{}
 	for _, m := range c.filter(func(m *Item) bool { return m.Wait != nil }) {
 		value, _ := m.signalValue()
 		if wasRead[value] = true; value == "" || m.Wait.Peeks {
 			continue
 		}
-		if other := takers[value]; other != nil {
+		if other := takenBy[value]; other != nil {
 			c.reportf(WrongSignal, "got the signal %s in both %v and %v", value, other, m)
 		}
-		takers[value] = m
+		takenBy[value] = m
 	}
 	isStored := func(s Signal) bool { return s.Code == "" || wasRead[s.Value] }
 	isFirst := func(s Signal) bool { return s.Code == "" && !s.IsDuplicate }

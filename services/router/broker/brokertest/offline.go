@@ -30,14 +30,14 @@ func (s *suite) stableNamesAreKept() {
 // pastOfflineFilter checks that the messages of a group's offline member wait for it, and do not block the other member.
 func (s *suite) pastOfflineFilter(b Backlog) {
 	topic := s.topic()
-	queue, away := groupQueue(topic, "g"), filtered(topic, "@g", `{"input.n":{"$gte":0}}`)
-	away.Concurrency = new(32)
-	first, other := s.worker(away), s.worker(filtered(topic, "@g", `{"input.n":{"$lt":0}}`))
+	queue, absent := groupQueue(topic, "g"), filtered(topic, "@g", `{"input.n":{"$gte":0}}`)
+	absent.Concurrency = new(32)
+	first, other := s.worker(absent), s.worker(filtered(topic, "@g", `{"input.n":{"$lt":0}}`))
 	first.deregister()
 	s.eventually("the member to leave", func() bool { return s.queueNamed(queue).Consumers == 1 })
 	ids := s.publishBacklog(b, clientwire.PublishTopicSubject(topic), func(int) nats.Header { return nil })
 	s.awaitUnblocked(other, s.publishTopic(topic, []byte(`{"n":-1}`)).MessageID)
-	s.drainOnce(s.worker(away), ids)
+	s.drainOnce(s.worker(absent), ids)
 	s.expectHandledOnce(queue, len(ids)+1)
 }
 

@@ -53,7 +53,7 @@ type Auditor struct {
 	Consumers *queue.Consumers
 	Tracker   *Tracker
 	Outcomes  *Outcomes
-	Census    *Census
+	Inventory *Inventory
 	Conn      shardenv.Conn
 	Workers   Workers
 	// Request asks a worker for its report without waiting for the reply. The reply must be passed
@@ -208,7 +208,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 		}
 	}
 	au.Tracker.Strays.applyReport(w, running, requested, au.Clock.Now)
-	au.Census.applyReport(w, running)
+	au.Inventory.applyReport(w, running)
 	au.requeueUnreported(w, requested, reported)
 	return w
 }

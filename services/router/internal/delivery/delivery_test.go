@@ -31,7 +31,7 @@ type fixture struct {
 	sender     Sender
 	outcomes   Outcomes
 	auditor    Auditor
-	census     Census
+	inventory  Inventory
 	quarantine Quarantine
 
 	worker   *workers.Worker
@@ -65,13 +65,13 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	}
 	f.auditor = Auditor{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker,
-		Outcomes: &f.outcomes, Workers: f, Census: &f.census,
+		Outcomes: &f.outcomes, Workers: f, Inventory: &f.inventory,
 		Request: func(string, int64, clientwire.InFlightRequest) error {
 			f.requests++
 			return nil
 		},
 	}
-	f.census = Census{Clock: &f.Clock, Queues: &f.Queues, Consumers: &f.Consumers, Auditor: &f.auditor, Conn: &f.Fake.Conn}
+	f.inventory = Inventory{Clock: &f.Clock, Queues: &f.Queues, Consumers: &f.Consumers, Auditor: &f.auditor, Conn: &f.Fake.Conn}
 	f.tracker.Open([16]byte{1})
 	f.sender.Open()
 	sub.Queue, sub.TimeoutMs = "q", time.Minute.Milliseconds()

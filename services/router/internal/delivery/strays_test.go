@@ -78,17 +78,17 @@ func TestStrays_EndWithoutOutcome(t *testing.T) {
 	}
 }
 
-func TestCensus_AdoptsHandlersOfPreviousOwner(t *testing.T) {
+func TestInventory_AdoptsHandlersOfPreviousOwner(t *testing.T) {
 	_, _, sent := newStageFixture(t, 0)
 	f := newFixture(t, wire.Subscription{})
 	f.worker = f.Subscribe("stage", wire.Subscription{Queue: stageQueue, TimeoutMs: time.Minute.Milliseconds()})
 	f.Subscribe("silent", wire.Subscription{Queue: "/queue/run-2/mail.send"})
 	covered := func() [3]bool {
-		f.census.Tick()
-		return [3]bool{f.census.Covers([]string{"shop"}), f.census.Covers([]string{"shop", "mail"}), f.census.Covers([]string{"unserved"})}
+		f.inventory.Tick()
+		return [3]bool{f.inventory.Covers([]string{"shop"}), f.inventory.Covers([]string{"shop", "mail"}), f.inventory.Covers([]string{"unserved"})}
 	}
 	f.Queues.RegistryLoaded = false
-	f.census.Begin()
+	f.inventory.Begin()
 	f.Advance(time.Second)
 	shardtest.Equal(t, "covered without the registry", covered(), [3]bool{})
 	f.Queues.RegistryLoaded = true
@@ -100,7 +100,7 @@ func TestCensus_AdoptsHandlersOfPreviousOwner(t *testing.T) {
 	shardtest.Equal(t, "strays of the run and in total", [2]int{f.tracker.Strays.Count("run-1"), len(f.tracker.Strays.byToken)}, [2]int{1, 1})
 	f.Advance(time.Duration(workers.Timeout))
 	shardtest.Equal(t, "covered after the liveness timeout", covered(), [3]bool{true, true, true})
-	shardtest.Equal(t, "active", f.census.IsActive(), false)
+	shardtest.Equal(t, "active", f.inventory.IsActive(), false)
 	f.reportAfter(t, time.Minute, sent.Reply)
 	shardtest.Equal(t, "strays after the timeout", f.tracker.Strays.Count("run-1"), 0)
 }

@@ -10,14 +10,14 @@ import (
 )
 
 func (sh *shard) wireEndings() {
-	sh.census = delivery.Census{Clock: &sh.clock, Queues: &sh.queues, Consumers: &sh.consumers, Auditor: &sh.auditor, Conn: sh.env.Conn}
+	sh.inventory = delivery.Inventory{Clock: &sh.clock, Queues: &sh.queues, Consumers: &sh.consumers, Auditor: &sh.auditor, Conn: sh.env.Conn}
 	sh.endJobs = endjob.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: endJobShard{sh}}
 }
 
 // openEndings must follow the restoration of the executions.
 func (sh *shard) openEndings() {
 	if isHolding := sh.endJobs.Open(); isHolding || sh.executions.HasActive() {
-		sh.census.Begin()
+		sh.inventory.Begin()
 	}
 }
 
@@ -28,15 +28,15 @@ func (sh endJobShard) MayHaveHandlers(id string) bool {
 	if sh.tracker.Strays.Count(id) > 0 {
 		return true
 	}
-	if !sh.census.IsActive() {
+	if !sh.inventory.IsActive() {
 		return false
 	}
 	applications, isInherited := sh.executions.InheritedApplications(id)
-	return isInherited && !sh.census.Covers(applications)
+	return isInherited && !sh.inventory.Covers(applications)
 }
 
 func (sh endJobShard) HandlerChanges() uint64 {
-	return sh.tracker.Strays.Changes() + sh.census.Changes()
+	return sh.tracker.Strays.Changes() + sh.inventory.Changes()
 }
 
 func (sh endJobShard) StoreJob(name string, m *message.Message) error {

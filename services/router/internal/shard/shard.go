@@ -74,7 +74,7 @@ type shard struct {
 	outcomes    delivery.Outcomes
 	auditor     delivery.Auditor
 	recovery    delivery.Recovery
-	census      delivery.Census
+	inventory   delivery.Inventory
 	quarantine  delivery.Quarantine
 	revalidator delivery.Revalidator
 	expirer     delivery.Expirer

@@ -48,11 +48,11 @@ func (sh *shard) newSteps() []step {
 
 		// Send the requests to workers, other services and brokers that are due.
 		{run: sh.resumeRecovery, deadline: sh.recovery.NextDeadline},
-		{run: sh.census.Tick, deadline: sh.census.NextDeadline},
+		{run: sh.inventory.Tick, deadline: sh.inventory.NextDeadline},
 		{run: sh.bindings.Tick, deadline: sh.bindings.NextDeadline},
 		{run: sh.orphans.Tick},
 		{run: sh.auditor.Tick, deadline: sh.auditor.NextDeadline},
-		{run: sh.endJobs.Tick, deadline: sh.endJobs.NextDeadline}, // after the census and the auditor, which end its holds
+		{run: sh.endJobs.Tick, deadline: sh.endJobs.NextDeadline}, // after the inventory and the auditor, which end its holds
 		{run: sh.jobs.Tick, deadline: sh.jobs.NextDeadline},
 		{run: sh.blocks.Tick, deadline: sh.blocks.NextDeadline},
 		{run: sh.decider.Tick, deadline: sh.decider.NextDeadline},

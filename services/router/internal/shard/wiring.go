@@ -92,7 +92,7 @@ func (sh *shard) wireDelivery() {
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes, Request: sh.requestReport, Conn: sh.env.Conn,
-		Workers: sh.env.Workers, Census: &sh.census,
+		Workers: sh.env.Workers, Inventory: &sh.inventory,
 	}
 	sh.recovery = delivery.Recovery{
 		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, Conn: sh.env.Conn, Reader: &sh.reader,

@@ -14,7 +14,7 @@ import (
 // Table.matches or is loading.
 type inbox struct {
 	valueCount, waitCount   int  // including uncommitted records
-	values, peekers, takers fifo // committed records
+	values, peeking, taking fifo // committed records
 	isLoading               bool
 }
 
@@ -40,7 +40,7 @@ func (f *fifo) first() *ledger.Entry {
 }
 
 // nextWait returns the wait that gets the oldest signal, or nil. Every wait that peeks precedes the one that takes it.
-func (in *inbox) nextWait() *ledger.Entry { return cmp.Or(in.peekers.first(), in.takers.first()) }
+func (in *inbox) nextWait() *ledger.Entry { return cmp.Or(in.peeking.first(), in.taking.first()) }
 
 func (t *Table) countInInbox(k key, values, waits int) {
 	in := t.inboxes[k]

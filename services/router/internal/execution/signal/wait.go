@@ -101,9 +101,9 @@ func (t *Table) Await(p *publish.Request) (err error) {
 func (t *Table) indexWait(e *ledger.Entry) {
 	in, flags := t.inboxes[keyOfRecord(e)], waitFlags(e.Generation)
 	if flags.takes() {
-		in.takers.push(e, in.waitCount)
+		in.taking.push(e, in.waitCount)
 	} else {
-		in.peekers.push(e, in.waitCount)
+		in.peeking.push(e, in.waitCount)
 	}
 	if flags&flagSeveral != 0 {
 		t.siblings[t.joinOf(e)] = append(t.siblings[t.joinOf(e)], e)

@@ -12,11 +12,11 @@ import (
 // recountDelay lets the reports that arrive together share one pass over the workers.
 const recountDelay = int64(10 * time.Millisecond)
 
-// Census finds the handlers of executions that a previous owner of the shard has started, and makes them Strays. Unlike
+// Inventory finds the handlers of executions that a previous owner of the shard has started, and makes them Strays. Unlike
 // Recovery, it also finds those whose messages the shard does not have: cancelled ones, and those of remote brokers.
 //
 // One report from each worker suffices, because its request makes the worker ignore later deliveries of previous owners.
-type Census struct {
+type Inventory struct {
 	Clock     *clock.Tick
 	Queues    *queue.Table
 	Consumers *queue.Consumers
@@ -34,18 +34,18 @@ type Census struct {
 	isComplete   map[string]bool // by application; it omits those without a worker
 }
 
-// Begin starts the census. It must be called when the shard opens, unless that has no execution with a handler.
-func (c *Census) Begin() {
+// Begin starts the inventory. It must be called when the shard opens, unless that has no execution with a handler.
+func (c *Inventory) Begin() {
 	c.isActive, c.began, c.waitingSince = true, c.Clock.Now, c.Clock.Now
 	c.reported = make(map[*workers.Worker]bool)
 }
 
-// IsActive reports whether the census has begun and not ended.
-func (c *Census) IsActive() bool { return c.isActive }
+// IsActive reports whether the inventory has begun and not ended.
+func (c *Inventory) IsActive() bool { return c.isActive }
 
 // Covers reports whether all workers of the given applications have reported or exceeded their liveness timeout.
 // Applications without any worker wait for the default timeout, because their workers may be about to reconnect.
-func (c *Census) Covers(applications []string) bool {
+func (c *Inventory) Covers(applications []string) bool {
 	hasWorker := false
 	for _, application := range applications {
 		isComplete, found := c.isComplete[application]
@@ -58,10 +58,10 @@ func (c *Census) Covers(applications []string) bool {
 }
 
 // Changes returns a number that increases whenever the result of Covers may have changed.
-func (c *Census) Changes() uint64 { return c.changes }
+func (c *Inventory) Changes() uint64 { return c.changes }
 
 // Tick requests the missing reports.
-func (c *Census) Tick() {
+func (c *Inventory) Tick() {
 	if !c.isActive {
 		return
 	}
@@ -87,7 +87,7 @@ func (c *Census) Tick() {
 }
 
 // count updates the state of each application, and returns the workers whose reports are missing.
-func (c *Census) count() (silent []*workers.Worker) {
+func (c *Inventory) count() (silent []*workers.Worker) {
 	c.changes++
 	c.stages, c.isComplete = c.Consumers.StageWorkers(), make(map[string]bool)
 	for w, s := range c.stages {
@@ -107,7 +107,7 @@ func (c *Census) count() (silent []*workers.Worker) {
 }
 
 // NextDeadline returns when Tick must run next.
-func (c *Census) NextDeadline() int64 {
+func (c *Inventory) NextDeadline() int64 {
 	if !c.isActive {
 		return clock.Never
 	}
@@ -116,7 +116,7 @@ func (c *Census) NextDeadline() int64 {
 
 // applyReport adopts the running handlers of w's first report. A token does not identify its route, so each of them gets
 // the worker's longest timeout.
-func (c *Census) applyReport(w *workers.Worker, running map[Token]bool) {
+func (c *Inventory) applyReport(w *workers.Worker, running map[Token]bool) {
 	s, isStageWorker := c.stages[w]
 	if !isStageWorker || c.reported[w] {
 		return
