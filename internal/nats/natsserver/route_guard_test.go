@@ -15,14 +15,14 @@ import (
 type guardedNode struct {
 	*routeGuard
 
-	verdicts chan bool // of the routes that other nodes have opened
+	decisions chan bool // of the routes that other nodes have opened
 }
 
 func (n *guardedNode) Check(c server.ClientAuthentication) bool {
 	isAccepted := n.routeGuard.Check(c)
 	if c.GetOpts().Name != "" { // a probe has no name
 		select {
-		case n.verdicts <- isAccepted:
+		case n.decisions <- isAccepted:
 		default:
 		}
 	}
@@ -41,7 +41,7 @@ func newGuardedNode(t *testing.T, storageID string) *guardedNode {
 	if storageID != "" {
 		guard.current.Store(&storageID)
 	}
-	return &guardedNode{routeGuard: guard, verdicts: make(chan bool, 1)}
+	return &guardedNode{routeGuard: guard, decisions: make(chan bool, 1)}
 }
 
 func (n *guardedNode) start(t *testing.T, adjust func(*server.Options), peers ...*guardedNode) {
@@ -91,7 +91,7 @@ func TestRouteGuard_ChecksNodeThatWasNeverRestarted(t *testing.T) {
 			acceptor := newGuardedNode(t, c.acceptor)
 			acceptor.start(t, nil)
 			newGuardedNode(t, c.dialer).start(t, c.adjustDialer, acceptor)
-			if got := <-acceptor.verdicts; got != c.want {
+			if got := <-acceptor.decisions; got != c.want {
 				t.Errorf("got accepted=%t, want %t", got, c.want)
 			}
 		})
@@ -120,7 +120,7 @@ func TestRouteGuard_FindsNodeWithUnusableAddressAmongPeers(t *testing.T) {
 	acceptor, dialer := newGuardedNode(t, "a"), newGuardedNode(t, "a")
 	acceptor.start(t, func(o *server.Options) { o.Routes = nil }, dialer)
 	dialer.start(t, func(o *server.Options) { o.Routes[0].User = url.UserPassword(unknownStorage, "127.0.0.1:0") }, acceptor)
-	if !<-acceptor.verdicts {
+	if !<-acceptor.decisions {
 		t.Error("got a refusal, want the route to be accepted")
 	}
 }
@@ -132,7 +132,7 @@ func TestRouteGuard_EmptyNodeJoinsOnlyOneOfTwoClusters(t *testing.T) {
 	b := newGuardedNode(t, "b")
 	b.start(t, nil)
 	newGuardedNode(t, "").start(t, nil, a, b)
-	if inA, inB := <-a.verdicts, <-b.verdicts; inA == inB {
+	if inA, inB := <-a.decisions, <-b.decisions; inA == inB {
 		t.Errorf("got accepted=%t in both clusters, want exactly one to accept the node", inA)
 	}
 }

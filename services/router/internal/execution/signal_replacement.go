@@ -68,7 +68,7 @@ func (rp *replacement) stageBatch(r *run) error {
 	var results []*ledger.Entry
 	for _, f := range rp.batch {
 		if f.handedBack != nil && queue.StateOf(f.handedBack) == queue.StateInFlight {
-			return protocol.Errorf(protocol.CodeUnavailable, "a worker is trying the old value of %v again: repeat the request", rp.signal)
+			return protocol.Errorf(protocol.CodeUnavailable, "a delivery with the old value of %v has not finished: repeat the request", rp.signal)
 		}
 		results = append(results, f.result)
 	}
@@ -102,7 +102,9 @@ func (rp *replacement) findFailed(r *run) (all []failedWait) {
 	}
 	for name := range queues {
 		for e := range t.Stores.EntriesOf(name) {
-			if result := results[t.Stores.Membership(e).Consumes]; result != nil && !e.IsLeaving() && t.Queues.IsRefused(e) {
+			// The status reports a refusal before it is stored.
+			result := results[t.Stores.Membership(e).Consumes]
+			if result != nil && !e.IsLeaving() && (t.Queues.IsRefused(e) || t.Queues.Of(e).Refusals().CountOf(e) > 0) {
 				all = append(all, failedWait{result: result, handedBack: e})
 			}
 		}
