@@ -109,7 +109,7 @@ func decodeString(ctx *kong.DecodeContext, target reflect.Value) error {
 	switch v := ctx.Value; {
 	case v.Enum != "":
 		return mapper(converted(func(text string) (string, error) { return typed.ParseChoice(text, v.EnumSlice()...) }))(ctx, target)
-	case v.Tag.PlaceHolder == "DIR":
+	case v.Tag.PlaceHolder == "DIR" || v.Tag.PlaceHolder == "FILE":
 		return mapper(converted(func(text string) (string, error) { return text, typed.CheckLine(text) }))(ctx, target)
 	default:
 		return ctx.Scan.PopValueInto("string", target.Addr().Interface())
@@ -121,11 +121,13 @@ type boolMapper struct{}
 
 // Decode implements kong.Mapper.
 func (boolMapper) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
-	if ctx.Scan.Peek().Type == kong.FlagValueToken {
-		return mapper(converted(typed.ParseBool))(ctx, target)
+	if ctx.Scan.Peek().Type != kong.FlagValueToken {
+		target.SetBool(true)
+		return nil
 	}
-	target.SetBool(true)
-	return nil
+	// For --no-NAME, kong supplies a bool instead of text.
+	ctx.Scan.PushTyped(fmt.Sprint(ctx.Scan.Pop().Value), kong.FlagValueToken)
+	return mapper(converted(typed.ParseBool))(ctx, target)
 }
 
 // IsBool implements kong.BoolMapper.

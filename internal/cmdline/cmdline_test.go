@@ -26,6 +26,7 @@ type flags struct {
 	Role     role
 	Data     string `type:"path"`
 	Keys     string `placeholder:"DIR"`
+	Output   string `placeholder:"FILE"`
 	URL      string `env:"WAYBILL_TEST_URL"`
 	Payload  string
 }
@@ -47,10 +48,19 @@ func TestTypedValues_ParsesEveryKind(t *testing.T) {
 	}
 }
 
+func TestTypedValues_NegatesFlags(t *testing.T) {
+	for arg, want := range map[string]bool{"--serial": true, "--no-serial": false, "--serial=yes": true, "--serial=false": false} {
+		if got, err := parse(arg); err != nil || got.Serial == nil || *got.Serial != want {
+			t.Errorf("%s: got %+v, %v, want %v", arg, got, err, want)
+		}
+	}
+}
+
 func TestTypedValues_RefusesWithTheCause(t *testing.T) {
 	for arg, want := range map[string]string{
 		"--retries=0x10": "decimal", "--priority=256": "too large", "--priority=-1": "negative", "--delay=30": "unit", "--at=1898856000": "seconds",
 		"--bytes=256MB": "ambiguous", "--type=lifo": "concurrent, fifo", "--data=/data\r": "carriage return", "--keys=keys\r": "carriage return",
+		"--output=out\r": "carriage return",
 	} {
 		if _, err := parse(arg); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want an error with %q", arg, err, want)

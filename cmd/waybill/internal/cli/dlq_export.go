@@ -14,7 +14,7 @@ import (
 type dlqExportCmd struct {
 	dlqSelector
 
-	Output    string `short:"o" help:"Create this file once the export is complete, instead of writing to stdout." placeholder:"FILE" type:"path"`
+	Output    string `short:"o" help:"Create this file once the export is complete, instead of writing to stdout." placeholder:"FILE"`
 	Overwrite bool   `help:"Replace the file if it exists."`
 }
 
