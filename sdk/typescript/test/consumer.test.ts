@@ -200,11 +200,17 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
 test("every copy of an acknowledgment has the result, or its size", async () => {
   const item = (rest: string) => `\x01t\x0cacknowledged${rest}`;
   const untouchable = { toJSON: () => assert.fail("the value was encoded") };
+  const unencodable = { toJSON: () => assert.fail(new Error("no")) };
+  const reason = "INVALID_ARGS: the result cannot be encoded as JSON: no";
   for (const [output, keepsResult, want] of [
     ["ab", true, item("\x02ab\x02")],
     [Buffer.from("ab"), true, item("\x02ab\x02")],
     [[1], true, item("\x03[1]\x03")],
-    [1n, true, item("\x00\x01")],
+    [
+      unencodable,
+      true,
+      item(`${String.fromCharCode(reason.length)}${reason}${String.fromCharCode(reason.length + 1)}`),
+    ],
     ["x".repeat(1024), true, item("\x00\x80\x08")],
     ["ab", false, item("\x00\x02")],
     [untouchable, false, item("\x00\x01")],

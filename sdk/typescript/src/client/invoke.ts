@@ -118,7 +118,7 @@ export function invoke(
     } catch (error) {
       // The handler has succeeded, so it must not run again.
       if (!isUnread) log.warn("failed to encode the result; not keeping it", failureFields(invocation, error));
-      if (target.encodeResult) settlement = unencodableResult(error, room);
+      settlement = unencodableResult(error, room);
     }
     const { resultSize = 0 } = settlement;
     const isUsable = (settlement.result?.length ?? 0) === resultSize && resultSize <= maxJoinResultBytes;
