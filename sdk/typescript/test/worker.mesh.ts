@@ -207,7 +207,8 @@ for (const flags of ["--concurrency 1 --max-memory 2GiB", "--in-process --drain-
     await worker.printed(/shutting down/);
     worker.signal("SIGTERM");
     assert.deepEqual(await worker.exited, [0, null], worker.output());
-    assert.equal((await handle.status()).state, "succeeded");
+    // No worker is left, so only the outcome that the mesh is storing can end the wait.
+    assert.equal((await handle.wait({ timeoutMs: 10_000 })).state, "succeeded");
     assert.equal(readFileSync(path, "utf8"), "line\n".repeat(5));
   });
 }
