@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
