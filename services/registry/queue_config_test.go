@@ -50,6 +50,8 @@ func TestQueueConfig_Parse(t *testing.T) {
 		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](2000) }),
 		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = protocol.Some[int64](250) }),
 		`{"delaySeconds":"1","maxRetries":"3"}`:  with(func(p *policy) { p.DelayMs, p.MaxRetries = protocol.Some[int64](1000), 3 }),
+		`{"visibilityTimeout":" 01.5 "}`:         with(func(p *policy) { p.TimeoutMs = 1500 }),
+		`{"visibilityTimeout":"2m"}`:             with(func(p *policy) { p.TimeoutMs = 120_000 }),
 		`{"delaySeconds":0}`:                     with(func(p *policy) { p.DelayMs = protocol.Some[int64](0) }),
 		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.TimeoutMs = 5000 }),
 		`{"backoffType":"fixed"}`:                with(func(p *policy) { p.BackoffType = protocol.BackoffFixed }),

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
@@ -66,9 +67,8 @@ func parseQueueConfig(config json.RawMessage) (o protocol.QueueOptions, concurre
 	for _, f := range queueConfigFields {
 		names = append(names, f.name)
 		a.read(f.name, f.alias, func(_ string, v json.RawMessage) error {
-			var seconds float64
-			if f.inSeconds && json.Unmarshal(v, &seconds) == nil {
-				v = strconv.AppendFloat(nil, seconds*1000, 'f', 0, 64)
+			if f.inSeconds {
+				v = fromSeconds(v)
 			}
 			if err := o.Set(f.option, v); err != nil {
 				return protocol.Errorf(protocol.CodeInvalidArgs, "queue_config.%s: %s", f.name, protocol.AsError(err).Message)
@@ -83,6 +83,20 @@ func parseQueueConfig(config json.RawMessage) (o protocol.QueueOptions, concurre
 		return o, nil, protocol.Errorf(protocol.CodeInvalidArgs, "queue_config has no field %.64q: valid fields are %s", name, strings.Join(names, ", "))
 	}
 	return o, concurrency, nil
+}
+
+// fromSeconds converts a number of seconds, with or without quotes, to the value of an option in milliseconds.
+// It returns any other value, such as a duration with a unit, unchanged.
+func fromSeconds(v json.RawMessage) json.RawMessage {
+	var seconds float64
+	if json.Unmarshal(v, &seconds) == nil {
+		return strconv.AppendFloat(nil, seconds*1000, 'f', 0, 64)
+	}
+	var text string
+	if json.Unmarshal(v, &text) == nil && !strings.ContainsFunc(text, unicode.IsLetter) {
+		return strconv.AppendQuote(nil, strings.TrimSpace(text)+"s")
+	}
+	return v
 }
 
 // compileFilters validates an observer's filters and returns their canonical JSON, or nil if they
