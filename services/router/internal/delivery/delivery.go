@@ -120,6 +120,13 @@ func IsReleasing(e *broker.Entry) bool {
 	return ok && d.stage == stageRecording && d.Outcome == ""
 }
 
+// IsHandedBack reports whether e is in flight only until a worker's refusal is stored, and will then wait for
+// another worker.
+func IsHandedBack(e *broker.Entry) bool {
+	d, ok := DeliveryOf(e)
+	return ok && d.Outcome == protocol.Incompatible && !d.isFinalRefusal
+}
+
 // DecideItem describes the delivery for the retry service. Each call draws a new jitter step.
 func (d *Delivery) DecideItem() wire.DecideItem {
 	p := d.policy().AdjustedForBroker(d.Queue)

@@ -107,10 +107,10 @@ func (ix *UniqueKeys) storedHolder(c *claim) *broker.Entry {
 }
 
 // HolderState returns the state of the message that Holder returns. That is StateInFlight only if a worker has received
-// the message, and StateReady if it is not committed or does not exist.
+// the message and has not refused it, and StateReady if it is not committed or does not exist.
 func (ix *UniqueKeys) HolderState(queueName string, key message.UniqueKey) queue.State {
 	if c := ix.byKey[queueKey{queueName, key}]; c != nil && c.staged == (protocol.MessageID{}) {
-		if e := ix.storedHolder(c); e != nil && !delivery.IsReleasing(e) {
+		if e := ix.storedHolder(c); e != nil && !delivery.IsReleasing(e) && !delivery.IsHandedBack(e) {
 			return queue.StateOf(e)
 		}
 	}
