@@ -111,6 +111,9 @@ type Outgoing struct {
 	Failures  int    // the number of failed writes
 	Resent    bool   // the broker may already have received this copy
 	Epoch     uint64 // for KindPublish, Conn.Epoch before the queues were checked
+	// IsKept means that the mesh keeps a copy of this publish and writes it again if the broker loses it. The driver
+	// need not wait until a new queue survives a crash.
+	IsKept bool
 	// Done is called with nil once the broker has confirmed the message, or with one of this
 	// package's write errors.
 	Done func(err error)
