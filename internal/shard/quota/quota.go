@@ -3,6 +3,8 @@
 package quota
 
 import (
+	"cmp"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -85,6 +87,13 @@ func (t *Tracker) SetStorageRemedy(remedy string) { t.storageRemedy.Store(&remed
 func (t *Tracker) Quotas() wire.Usage {
 	return wire.Usage{Memory: t.memory.limit.Load(), Storage: t.storage.limit.Load()}
 }
+
+// Unused returns what the mesh leaves of its quotas, in bytes. An unknown quota is unlimited.
+func (t *Tracker) Unused() wire.Usage {
+	return wire.Usage{Memory: t.memory.unused(), Storage: t.storage.unused()}
+}
+
+func (b *budget) unused() int64 { return max(0, cmp.Or(b.limit.Load(), math.MaxInt64)-b.used.Load()) }
 
 // Own returns the usage record of a shard that this process has taken over.
 func (t *Tracker) Own(name string) *Shard {

@@ -50,6 +50,7 @@ const (
 	RecordWait                            // the member of a join that waits for a signal
 	RecordValue                           // the value of a signal that no wait has taken
 	RecordEndJob                          // an on_end job that waits for the handlers of the execution; see format.HeldEndings
+	RecordKept                            // a RecordOutbox that its broker has confirmed; see Ledger.KeepRecord
 )
 
 const (
@@ -74,7 +75,7 @@ func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	switch k {
 	case RecordAbsence, RecordFailure, RecordSkip:
 		usage.Memory = memoryPerItem
-	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers, RecordReserved, RecordSignal, RecordWait, RecordEndJob:
+	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordKept, RecordNumbers, RecordReserved, RecordSignal, RecordWait, RecordEndJob:
 		// These also pay for their owner's state.
 	default:
 		usage.Memory = memoryPerRecord
@@ -88,6 +89,8 @@ type executionRecords struct {
 	sets    map[string]recordSets // by execution
 	queues  map[string]*Queue
 	memory  int64
+	// keptStorage is the part of state.weight that belongs to RecordKept.
+	keptStorage int64
 }
 
 func newExecutionRecords() executionRecords {
@@ -127,6 +130,14 @@ func (l *Ledger) StoreRecord(r Record, m *message.Message) (err error) {
 		l.Flush()
 	}
 	return err
+}
+
+// KeepRecord stages that the RecordOutbox e becomes a RecordKept, without writing its content again. Such a record counts
+// toward no quota, so the caller must limit them. The commit may be deferred, and is not reported to the owner. It needs
+// format.KeptMessages.
+func (l *Ledger) KeepRecord(e *Entry) {
+	meta := message.Meta{Queue: e.Queue.Name, RecordKind: uint8(RecordKept), Owner: e.publisher, Due: e.Due, Generation: e.Generation}
+	l.Lazily(func() { l.stage.addRecord(&record{kind: KindUpdate, key: e.Key, meta: &meta}, nil) })
 }
 
 // DeleteRecord stages the removal of a record, unless that was already done. Owner.Committed reports it with KindSettle.
@@ -197,6 +208,30 @@ func (s *state) addRecord(e *Entry, meta *message.Meta) {
 	}
 	e.flags, e.OwnerTag = flagRecord|flagMetaInMemory, meta.RecordKind
 	e.Due, e.Generation, e.publisher = meta.Due, meta.Generation, cmp.Or(meta.Owner, e.publisher)
+	s.records.entries.put(e)
+	s.joinRecordSet(e)
+	s.pinEntry(e)
+	s.touched = append(s.touched, e)
+}
+
+// changeRecordKind applies an update of the record e.
+func (s *state) changeRecordKind(e *Entry, kind RecordKind) {
+	s.leaveRecordSet(e)
+	e.OwnerTag = uint8(kind)
+	s.joinRecordSet(e)
+	s.pinMeta(e)
+}
+
+func (s *state) removeRecord(e *Entry) {
+	s.leaveRecordSet(e)
+	e.unpinMeta()
+	s.records.entries.remove(e.Key)
+	if e.Queue.Live == 0 {
+		delete(s.records.queues, e.Queue.Name)
+	}
+}
+
+func (s *state) joinRecordSet(e *Entry) {
 	id := scope.ExecutionOf(e.Queue.Name)
 	sets := s.records.sets[id]
 	if sets.index(e.RecordKind()) < 0 {
@@ -206,13 +241,10 @@ func (s *state) addRecord(e *Entry, meta *message.Meta) {
 	set := &sets[sets.index(e.RecordKind())]
 	e.Attempt = uint32(len(set.entries))
 	set.entries = append(set.entries, e)
-	s.records.entries.put(e)
 	s.chargeRecord(e, set, 1)
-	s.pinEntry(e)
-	s.touched = append(s.touched, e)
 }
 
-func (s *state) removeRecord(e *Entry) {
+func (s *state) leaveRecordSet(e *Entry) {
 	id := scope.ExecutionOf(e.Queue.Name)
 	sets := s.records.sets[id]
 	i := sets.index(e.RecordKind())
@@ -230,10 +262,6 @@ func (s *state) removeRecord(e *Entry) {
 	case n < cap(set.entries)/4:
 		set.entries = slices.Clone(set.entries)
 	}
-	s.records.entries.remove(e.Key)
-	if e.Queue.Live == 0 {
-		delete(s.records.queues, e.Queue.Name)
-	}
 }
 
 func (s *state) chargeRecord(e *Entry, set *recordSet, sign int64) {
@@ -241,8 +269,12 @@ func (s *state) chargeRecord(e *Entry, set *recordSet, sign int64) {
 	change := wire.Usage{Memory: sign * usage.Memory, Storage: sign * usage.Storage}
 	e.Queue.Live += sign
 	set.usage = set.usage.Add(change)
+	s.weight += change.Storage
+	if e.RecordKind() == RecordKept {
+		s.records.keptStorage += change.Storage
+		return
+	}
 	s.records.memory += change.Memory
 	s.retainedBytes += sign * int64(e.Size)
-	s.weight += change.Storage
 	s.accounts.add(e.publisher, change)
 }

@@ -141,6 +141,35 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 	}
 }
 
+func TestKeptRecord_SurvivesReplayAndCountsTowardNoQuota(t *testing.T) {
+	const owner = 42
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	l.do(func(led *ledger.Ledger) {
+		record := ledger.Record{Kind: ledger.RecordOutbox, Queue: "/queue/run/r", Owner: owner, Value: 7, Generation: 9}
+		if err := led.StoreRecord(record, &message.Message{Body: make([]byte, 50_000)}); err != nil {
+			t.Error(err)
+		}
+	})
+	l.until(t, "the record", func() bool { return l.commits(ledger.KindAccept) == 1 })
+	l.do(func(led *ledger.Ledger) { led.KeepRecord(led.RecordsOf("run", ledger.RecordOutbox)[0]) })
+	for _, step := range []func(){func() { l.publish(1, "other") }, func() {}, func() { compactWholeLog(t, nc, l) }, func() {}} {
+		step()
+		l.do(func(led *ledger.Ledger) {
+			kept := led.RecordsOf("run", ledger.RecordKept)
+			if len(kept) != 1 || kept[0].Due != 7 || kept[0].Generation != 9 || kept[0].Size != 50_000 || len(led.RecordsOf("run", ledger.RecordOutbox)) > 0 {
+				t.Errorf("got the kept records %+v, want only the former outbox record", kept)
+			}
+			if user, all := led.AccountUsage(owner, 0), led.Usage(0); user.Memory+user.Storage != 0 || all.Storage >= 50_000 {
+				t.Errorf("got the usage %+v for the user and %+v for the ledger, want both without the record", user, all)
+			}
+		})
+		l.stop()
+		l = openLedger(t, nc, "test-00")
+	}
+}
+
 func TestAccounts_CoverAllStateAfterCompaction(t *testing.T) {
 	const queue = "/queue/run/r"
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())

@@ -324,6 +324,8 @@ func (s *state) applyUpdate(r *record) {
 		s.setMeta(e, r.meta)
 		s.pinMeta(e)
 		s.touched = append(s.touched, e)
+	} else if e := s.records.entries.get(r.key); e != nil {
+		s.changeRecordKind(e, RecordKind(r.meta.RecordKind))
 	}
 }
 

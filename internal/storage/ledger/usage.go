@@ -80,7 +80,7 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 		Memory: usageOf(l.messages, l.plain, 0).Memory + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
 			int64(len(l.queues))*MemoryPerQueue + int64(l.traced.size)*memoryPerTrace + l.uniqueMemory +
 			int64(l.metadata.entries.Len())*MemoryPerMetadata + l.metadataBytes,
-		Storage: l.weight + ids*dedupEntryBytes,
+		Storage: l.weight - l.records.keptStorage + ids*dedupEntryBytes,
 	}
 }
 

@@ -21,6 +21,7 @@ const (
 	OrderedInput     Feature = "ordered-input"
 	KeptDeclarations Feature = "kept-declarations"
 	UniqueSuccessors Feature = "unique-successors"
+	KeptMessages     Feature = "kept-messages"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -31,4 +32,5 @@ var features = []Requirement{
 	{OrderedInput, 7, "A close does not overtake the input of its run"},
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
+	{KeptMessages, 7, "A run's messages are written again if their remote broker loses them"},
 }
