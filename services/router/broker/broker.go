@@ -67,6 +67,9 @@ type Publish struct {
 	Refusal error
 	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
+	// IsKept is driver.Outgoing.IsKept. Copy is 0, or else as Import.Copy. Both apply only to a RemoteStore.
+	IsKept bool
+	Copy   uint32
 	// Done, if set, receives the result from a RemoteStore instead of the shard, and no counter changes. The error TIMEOUT
 	// means that the broker may have the message. Done is not called if the store is closed first.
 	Done func(err error)
@@ -325,6 +328,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Store
 	// Entry returns the live entry with key k, or nil.
 	Entry(k ledger.Key) *Entry
+	// Holds reports whether the entry with key k is live, and its broker has not requeued it.
+	Holds(k ledger.Key) bool
 	// EntriesOf returns the live entries of one queue in key order, without visiting any other.
 	EntriesOf(queue string) []*Entry
 	// Entries iterates over the live entries, and LiveCount returns their number for one queue.

@@ -84,7 +84,7 @@ func (c *brokerDrainCmd) Run(a *app) error {
 
 type brokerRetireCmd struct {
 	Broker string `arg:"" help:"Broker name, as listed by broker ls."`
-	Force  bool   `help:"Retire the broker even if it is unavailable or not empty, abandoning the messages on it."`
+	Force  bool   `help:"Retire the broker even if it is unavailable or not empty, abandoning the messages on it. The mesh writes those of runs again."`
 
 	confirmFlag
 }

@@ -213,6 +213,13 @@ var (
 	ErrNotWritten = errors.New("the connection was lost before the message was written")
 )
 
+// IsPermanent reports whether err, a result of Conn.Encode or Outgoing.Done, means that the broker refuses the message
+// itself. A driver reports that with PAYLOAD_TOO_LARGE or INVALID_ARGS, and the write is not repeated.
+func IsPermanent(err error) bool {
+	code := protocol.CodeOf(err)
+	return code == protocol.CodePayloadTooLarge || code == protocol.CodeInvalidArgs
+}
+
 // ErrHoldingConflict is returned by Queue.DeclareHolding if the holding queue exists but
 // was not created by Waybill. The store then uses a slightly longer delay.
 var ErrHoldingConflict = errors.New("the holding queue for delayed messages exists but was not created by Waybill")

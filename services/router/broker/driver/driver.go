@@ -87,9 +87,6 @@ type Info struct {
 	SetupConcurrency int
 	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
 	ImmutableQueues bool
-	// DelaysNewQueues means that publishes to a new queue wait for a fixed time. The router then declares the queues that
-	// recent executions have reached together with an execution's first one.
-	DelaysNewQueues bool
 	// HasHoldingQueues means that each delay of a queue needs another queue. The router then delays the messages of closed
 	// executions itself, instead of creating and deleting such queues for each of them.
 	HasHoldingQueues bool

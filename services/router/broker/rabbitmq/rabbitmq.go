@@ -109,7 +109,7 @@ func (b *Broker) Info() driver.Info {
 		KeepsGeneratedObservers: true,
 	}
 	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
-	info.DelaysNewQueues, info.HasHoldingQueues = true, true
+	info.HasHoldingQueues = true
 	info.HasConsumerTimeout = true
 	info.RequeueTimeout = 3*b.heartbeat + time.Second
 	return info

@@ -185,7 +185,7 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 	switch {
 	case err == nil:
 		s.finishCopy(c)
-	case errors.Is(err, driver.ErrFull):
+	case errors.Is(err, driver.ErrFull), driver.IsPermanent(err):
 		s.onCopyRefused(c)
 	case v.lost:
 		s.interruptCopy(c)
@@ -200,7 +200,7 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 	}
 }
 
-// onCopyRefused stores the message in the mesh, because the broker has no space for its copy. Waiting
+// onCopyRefused stores the message in the mesh, because the broker cannot take its copy. Waiting
 // for space could last forever: the unacknowledged original itself occupies the full queue, and such
 // originals would fill the prefetch window. Only a message that the mesh cannot store waits.
 func (s *copier) onCopyRefused(c *pendingCopy) {

@@ -91,6 +91,12 @@ func (s *entryTable) Entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
+// Holds reports whether the entry with key k is live, and its broker has not requeued it.
+func (s *entryTable) Holds(k ledger.Key) bool {
+	v := s.byKey[k]
+	return v != nil && !v.lost
+}
+
 // Segment returns the ID of the period between two broker migrations of the queue in which the
 // message was published, or 0.
 func (s *entryTable) Segment(e *broker.Entry) ledger.Key {

@@ -13,6 +13,9 @@ func (s *queueStore) Import(i broker.Import) error {
 		return err
 	}
 	q, err := s.useForWrite(i.Meta.Queue)
+	if err == nil {
+		err = q.checkTrimEnded()
+	}
 	if err != nil {
 		return err
 	}

@@ -62,6 +62,9 @@ func (s *publisher) Publish(p broker.Publish) error {
 		return err
 	}
 	x, err := s.prepare(p)
+	if err == nil && !p.IsKept && p.Topic == "" {
+		err = x.queues[0].checkTrimEnded()
+	}
 	if err == nil && !s.dedups.IsDuplicate(&p) {
 		err = s.owner.pressure.admit(&x.out)
 	}
@@ -121,7 +124,10 @@ func (s *publisher) prepare(p broker.Publish) (*pendingPublish, error) {
 	}
 	s.dedups.ReuseID(&p)
 	x := &pendingPublish{Publish: p, queues: to, meta: message.Meta{Attempt: 1, Spans: p.Spans}}
-	x.out = driver.Outgoing{Kind: driver.KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: uint64(p.Segment)}
+	x.out = driver.Outgoing{
+		Kind: driver.KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: uint64(p.Segment),
+		Copy: p.Copy, IsKept: p.IsKept,
+	}
 	x.out.Done = func(err error) { s.post(func() { s.onWriteResult(x, err) }) }
 	for _, q := range to { // all queues of a topic receive the same message, and so the same priority
 		spec := s.topology.resolveSpec(q)
@@ -244,7 +250,7 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		x.out.Failures++
 		s.invalidateDeclarations(x)
 		s.write(x)
-	case x.isImport && protocol.CodeOf(err) != protocol.CodePayloadTooLarge:
+	case x.isImport && !driver.IsPermanent(err):
 		s.invalidateDeclarations(x)
 		x.Done(s.owner.identity.Errorf(protocol.CodeUnavailable, "did not confirm a message for %s: %v", x.name(), err))
 	case errors.Is(err, driver.ErrUnroutable), errors.Is(err, driver.ErrRejected):
@@ -256,7 +262,7 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 			q.lastUnconfirmed = time.Now()
 		}
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
-	case protocol.CodeOf(err) == protocol.CodePayloadTooLarge:
+	case driver.IsPermanent(err):
 		s.reject(x, err)
 	default:
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))

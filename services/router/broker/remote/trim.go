@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -60,8 +61,7 @@ func (s *topology) Trim(queue string, keepsDeadLetters bool, failed func()) {
 	})
 }
 
-// Declare implements broker.RemoteStore. It returns UNAVAILABLE for sweepDelay after a Trim has failed, because the broker
-// may still execute that deletion.
+// Declare implements broker.RemoteStore.
 func (s *topology) Declare(queue string, done func(err error)) {
 	p := s.queues[queue]
 	if p == nil {
@@ -69,11 +69,17 @@ func (s *topology) Declare(queue string, done func(err error)) {
 		return
 	}
 	s.ensureReady(p, func(err error) {
-		if err == nil && time.Since(p.trimFailedAt) < sweepDelay {
-			err = protocol.Errorf(protocol.CodeUnavailable, "the broker has not confirmed a deletion of the empty queue %s: try again in %v", queue, sweepDelay)
-		}
-		done(err)
+		done(cmp.Or(err, p.checkTrimEnded()))
 	})
+}
+
+// checkTrimEnded returns UNAVAILABLE for sweepDelay after a Trim has failed. The broker may still execute that deletion, which
+// would lose a message that the mesh does not keep.
+func (p *queueState) checkTrimEnded() error {
+	if time.Since(p.trimFailedAt) < sweepDelay {
+		return protocol.Errorf(protocol.CodeUnavailable, "the broker has not confirmed a deletion of the empty queue %s: try again in %v", p.queue, sweepDelay)
+	}
+	return nil
 }
 
 // Trim does nothing: the broker has no queues.

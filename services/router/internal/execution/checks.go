@@ -53,7 +53,6 @@ type checkState struct {
 	quietSince         int64 // its last event or query, as a clock.Clock value
 	checkAt            int64 // of its current timer, or 0
 	redrivingUntil     int64 // see Table.OnRemoteRedrive
-	trimAt             int64 // see Table.postponeTrim
 }
 
 type checkTimer struct {
@@ -246,7 +245,7 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 	case r.Summary == nil && r.hasUncheckedDeadLetters(c):
 		t.deleteObsolete(r, c)
 	case c.isIdle() && isFailed:
-		r.interval = t.trimFailed(r, c)
+		r.interval = failedInterval
 		if window := t.resumeWindow(r); window > 0 {
 			r.interval = min(window, r.interval)
 		}

@@ -81,21 +81,21 @@ func (t *Table) deleteEmptied(r *run) {
 			if n == 0 {
 				limit = pollInterval
 			}
-			t.shrinkQueue(r, name, n, others[name], isCounted)
+			if n == 0 && (isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0) {
+				t.Queues.Remote.DeleteQueue(name)
+			} else {
+				t.Queues.Remote.ReviewIdle(name)
+			}
 		}
 		t.checkLater(r, limit)
 	})
 }
 
-// shrinkQueue deletes the parts of a kept queue that are empty. isCounted means that the broker's counts of dead and other
-// messages are complete.
-func (t *Table) shrinkQueue(r *run, name string, dead, others int64, isCounted bool) {
-	switch {
-	case dead == 0 && (isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0):
-		t.Queues.Remote.DeleteQueue(name)
-	case dead > 0 && isCounted && others == 0 && (r.isDrained || !r.discardsMessages()):
-		t.trim(r, name, true)
-	}
+// MayTrim reports whether only the shard writes to a queue's remote broker, and none of its messages must be discarded there.
+// Other programs can write to an open execution that a publish has created.
+func (t *Table) MayTrim(queueName string) bool {
+	r := t.of(queueName)
+	return r != nil && !r.HasForeign && (r.StartDigest != "" || r.isClosed()) && (r.isDrained || !r.discardsMessages())
 }
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
@@ -240,6 +240,6 @@ func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
-	r.pipeline, r.isDrained, r.isLocal = nil, false, false
+	r.isDrained, r.isLocal = false, false
 	t.put(r)
 }

@@ -88,7 +88,6 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 		switch {
 		case r.State != outcome:
 			r.State, r.Ended, r.isResumed = outcome, t.nowMs(), false
-			t.postponeTrim(r)
 			var s protocol.ExecutionStatus
 			if outcome == protocol.ExecutionFailed {
 				r.FailedItems = c.total().Failed
@@ -117,9 +116,6 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	r.Summary = map[string][4]int64{"": totals(c.total())}
 	for _, name := range c.usedRoutes() {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
-	}
-	if r.pipeline != nil {
-		t.History.end(*r.pipeline, c.usedRoutes())
 	}
 	r.summarizeItems(c)
 	r.UntakenSignals, _ = t.Signals.Untaken(r.id)
@@ -233,7 +229,7 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 	case r.isMissing:
 		return "is missing messages on its broker: run `waybill mesh reconcile`"
 	case t.Items.Losses.Suspects(name):
-		return "has pending items that its broker does not report; they fail unless they arrive"
+		return "has pending items that its broker does not report; those that the mesh has kept are written again, and others fail"
 	case t.Queues.Remote.OutboxErr(q) != nil:
 		return t.Shard.Obstacle(q)
 	case r.Ready == 0, r.isHeldBack:

@@ -232,9 +232,6 @@ func (t *Table) create(r *run, s *start) error {
 	}
 	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
 	t.schedule(r, t.usageOf(r).Add(ledger.EstimateUsage(b.OtherEntries, b.OtherBytes)))
-	if err == nil && len(s.input) > 0 {
-		t.preparePipeline(s.input[0].Route.Queue)
-	}
 	return err
 }
 

@@ -58,7 +58,6 @@ type Table struct {
 	Parser   publish.Parser
 	Quota    shardenv.Quota
 	Users    shardenv.Users
-	History  *RouteHistory
 	// MaxRoutes limits the routes of each execution.
 	MaxRoutes int
 	// SummaryBytes limits the memory of the summaries.
@@ -129,8 +128,6 @@ type run struct {
 	unpurged    []purgeCursor // see Table.purge
 	skips       int           // requests in progress
 
-	pipeline *pipeline // set by Table.preparePipeline
-
 	hasUnsavedTimings bool
 	hasAllTimings     bool // the record can hold no timing of another route
 }
@@ -158,7 +155,6 @@ func (t *Table) Open() {
 		if r.State == "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordOutbox)) > 0 {
 			t.Start(r.queues[0])
 		}
-		t.restoreTrimmed(r)
 		r.isLocal = false
 	}
 	t.Ledger.Observe(waitObserver{t})
@@ -236,9 +232,6 @@ func (t *Table) updateQueue(r *run, name string) {
 		q.SetMayGetFinal(!r.isClosed() || r.Final != nil)
 		q.SetHalt(r.halt())
 		t.Shard.SetEnded(q, r.isSealed())
-		if r.State != protocol.ExecutionFailed {
-			t.untrim(q)
-		}
 	}
 }
 
@@ -305,7 +298,6 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 		r.User, r.TraceID = user, traceOf(m)
 	}
 	t.Start(queueName)
-	t.preparePipeline(queueName)
 }
 
 func (t *Table) open(r *run, application string) {

@@ -28,10 +28,9 @@ type Queue struct {
 	recovery
 	suspension
 
-	hasRemoteState  bool // see MarkRemoteState
-	expectsMessages bool // see ExpectMessages
-	mayGetFinal     bool // see SetMayGetFinal
-	halt            Halt
+	hasRemoteState bool // see MarkRemoteState
+	mayGetFinal    bool // see SetMayGetFinal
+	halt           Halt
 	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
 	AwaitsRoom bool
 

@@ -98,6 +98,8 @@ type Remote interface { //nolint:interfacebloat // the whole boundary is in one 
 	IsChanging(name string) bool
 	// DeleteQueue deletes a queue and its messages from all remote brokers.
 	DeleteQueue(name string)
+	// ReviewIdle schedules a check of whether an execution's queue can be trimmed; see package idle.
+	ReviewIdle(name string)
 }
 
 // RemoteQueue is a snapshot of a queue on one remote broker. Its methods may be called on any goroutine.
@@ -149,13 +151,10 @@ type OutboxPublisher interface {
 func (q *Queue) MarkRemoteState() { q.hasRemoteState = true }
 
 // IsCreatedByWrite reports whether only a message creates q on a remote broker. That applies to the queue of an execution,
-// unless a worker has subscribed to it in particular or ExpectMessages was called.
+// unless a worker has subscribed to it in particular.
 func (q *Queue) IsCreatedByWrite() bool {
-	return !q.expectsMessages && !q.HasOwnConsumer() && RouteOf(q.Name) != ""
+	return !q.HasOwnConsumer() && RouteOf(q.Name) != ""
 }
-
-// ExpectMessages lets the subscriptions to all executions create q on its remote broker before its first message.
-func (q *Queue) ExpectMessages() { q.expectsMessages = true }
 
 // RemoteFor returns the Remote for a publish to q, which may be nil. It is NoRemote unless q is on a remote broker or
 // marked by MarkRemoteState, so that the brokers of other queues add no work to the publish.
@@ -210,6 +209,7 @@ func (noRemote) ExpectedOnBrokers(string) int64 { return 0 }
 func (noRemote) Expect(string) Expectation      { return Expectation{} }
 func (noRemote) IsChanging(string) bool         { return false }
 func (noRemote) DeleteQueue(string)             {}
+func (noRemote) ReviewIdle(string)              {}
 
 func (noRemote) QueryDepth(_ *Queue, done func(driver.Depth, error)) {
 	done(driver.Depth{}, errNoRemote)

@@ -26,7 +26,7 @@ type suspension struct {
 // IsBeingRevised reports whether changed options have yet to be applied to the queue's stored messages; see Changes.
 func (s *suspension) IsBeingRevised() bool { return s.isBeingRevised }
 
-// IsTrimmed reports whether the queue's execution has failed and expects no message from the queue's remote brokers.
+// IsTrimmed reports whether the queue's execution expects no message from the queue's remote brokers.
 // A subscription to all executions then does not consume the queue, which would create it there again.
 func (s *suspension) IsTrimmed() bool { return s.trimmed }
 

@@ -56,7 +56,12 @@ func (c adapter) HasPendingBrokers() bool              { return len(c.Stores.Pla
 func (c adapter) ExpectedOnBrokers(name string) int64  { return c.Accounts.ExpectedOnBrokers(name) }
 func (c adapter) Expect(name string) queue.Expectation { return c.Accounts.Expect(name) }
 func (c adapter) IsChanging(name string) bool          { return c.Accounts.IsChanging(name) }
-func (c adapter) DeleteQueue(name string)              { c.Accounts.DeleteRemoteQueue(name) }
+func (c adapter) ReviewIdle(name string)               { c.Trimmer.Review(name) }
+
+func (c adapter) DeleteQueue(name string) {
+	c.Keeper.ReleaseAll(name)
+	c.Accounts.DeleteRemoteQueue(name)
+}
 
 func (c adapter) BrokersOf(name string) (all []queue.RemoteQueue) {
 	for _, rq := range c.Stores.BrokersOf(name) {

@@ -4,7 +4,8 @@
 // Its parts are in the subdirectories:
 //
 //   - brokerpool connects to the brokers and attaches a shard to them.
-//   - outbox writes the committed messages of executions to their brokers.
+//   - outbox writes the committed messages of executions to their brokers, and again if a broker loses them.
+//   - idle deletes the queues of executions that hold nothing.
 //   - migrate moves queues between brokers without reordering them.
 //   - spill moves messages from a broker to the ledger, and tail from the ledger to the end of a FIFO queue.
 //   - reconcile, balance and loss detect the messages that a broker has lost.
@@ -25,6 +26,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/idle"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/loss"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
@@ -57,6 +59,7 @@ type Dependencies struct {
 	Log     *slog.Logger
 	Ledger  *ledger.Ledger
 	Reader  *shardhost.Reader
+	Spare   func() wire.Usage // see outbox.Keeper
 
 	Stores     *stores.Set
 	Queues     *queue.Table
@@ -77,6 +80,8 @@ type Dependencies struct {
 type Component struct {
 	Stores      brokerpool.Stores
 	Outbox      outbox.Outbox
+	Keeper      outbox.Keeper
+	Trimmer     idle.Trimmer
 	Migrator    migrate.Migrator
 	Handovers   spill.Handovers
 	Transferrer spill.Transferrer
@@ -100,13 +105,18 @@ func (c *Component) Wire(d Dependencies) {
 	c.Stores.SetPlacement(d.Pool.Current())
 	c.Outbox = outbox.Outbox{
 		Clock: d.Clock, Ledger: d.Ledger, Reader: d.Reader, Stores: d.Stores, Queues: d.Queues, Segments: &c.segments,
-		Items: &d.Items.Remote, Lease: d.Lease, Results: d.Results,
+		Items: &d.Items.Remote, Lease: d.Lease, Results: d.Results, Keeper: &c.Keeper,
+	}
+	c.Keeper = outbox.Keeper{Clock: d.Clock, Ledger: d.Ledger, Spare: d.Spare}
+	c.Trimmer = idle.Trimmer{
+		Clock: d.Clock, Ledger: d.Ledger, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Executions: d.Executions, Lease: d.Lease,
 	}
 	c.Accounts = reconcile.Accounts{
 		ShardName: d.Stores.ShardName, Log: d.Log, Ledger: d.Ledger, Stores: &c.Stores, Queues: d.Queues, Caller: d.Caller,
 	}
 	c.Losses = loss.Detector{
 		Clock: d.Clock, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Accounts: &c.Accounts, Executions: d.Executions,
+		Outbox: &c.Outbox,
 	}
 	c.wireMigration(&c.deps)
 	c.wireTransfers(&c.deps)
@@ -166,6 +176,7 @@ func (c *Component) ApplyPlacement(p *brokerpool.Placement) {
 		c.deps.Queues.Remote = adapter{c}
 	}
 	c.Migrator.ApplyPlacement(p)
+	c.Trimmer.ReviewAll()
 }
 
 // SettleIfTransferred reports whether e, which a broker has just delivered, was already moved to the ledger. If so, it
@@ -183,7 +194,7 @@ func (c *Component) Forget(q *queue.Queue) {
 // onBrokerRetired corrects the accounts of a queue that was on the retired broker.
 func (c *Component) onBrokerRetired(name, id string) {
 	before := c.Accounts.ExpectedOnBrokers(name)
-	c.Accounts.BrokerRetired(name, id)
+	c.Accounts.BrokerRetired(name, id, c.Keeper.Confirmed(name))
 	if removed := before - c.Accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
 		c.deps.Executions.AddRemovals(name, wire.Removals{Messages: removed})
 		c.Losses.CheckNow(name)

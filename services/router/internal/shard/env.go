@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
-	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -48,8 +47,7 @@ type Env struct {
 	StallThreshold  time.Duration // see stall.Detector
 	SummaryBytes    int64         // for the summaries of the executions in all shards
 	DepthSlots      chan struct{} // see execution.Services
-	RouteHistory    execution.RouteHistory
-	PayloadLimit    int // of a publish, in bytes
+	PayloadLimit    int           // of a publish, in bytes
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence
@@ -78,6 +76,12 @@ func (s *Env) respond(reply string, err error) {
 // PublishJSON publishes body as JSON without waiting. reply is the reply subject, or "" for none.
 func (s *Env) PublishJSON(subject, reply string, body any) error {
 	return shardenv.PublishJSON(s.Conn, subject, reply, body)
+}
+
+// ShardSpare returns one shard's part of the memory and storage that the quotas leave unused.
+func (s *Env) ShardSpare() wire.Usage {
+	unused, shards := s.Limits.Tracker.Unused(), int64(s.Leases.Total())
+	return wire.Usage{Memory: unused.Memory / shards, Storage: unused.Storage / shards}
 }
 
 // ShardQuota returns the memory and storage that one shard may use.

@@ -50,7 +50,7 @@ func (sh *shard) wireExecutions() {
 		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, EndJobs: &sh.endJobs, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
-		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users, History: &sh.env.RouteHistory,
+		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
 	}
 	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions, Joins: &sh.joins}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
@@ -70,13 +70,15 @@ func (sh *shard) FirstWrite(name string) {
 	q := sh.queues.Lookup(name)
 	if q != nil && (len(q.Consumers) > 0 || q.Options.Defined) {
 		sh.queues.Remote.UpdateDemand(q)
-		sh.executions.OnFirstWrite(q)
 	}
 }
 
 func (sh *shard) OnBound(q *queue.Queue) { sh.remote.Migrator.ScheduleUnbinds(q) }
 
-func (sh *shard) OnConsumerAttached(q *queue.Queue) { sh.bindings.OnConsumerAttached(q) }
+func (sh *shard) OnConsumerAttached(q *queue.Queue) {
+	sh.bindings.OnConsumerAttached(q)
+	sh.queues.Remote.ReviewIdle(q.Name)
+}
 
 func (sh *shard) OnConsumerDetached(q *queue.Queue) {
 	sh.bindings.OnConsumerDetached(q)

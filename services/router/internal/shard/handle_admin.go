@@ -37,7 +37,7 @@ func (o *Handle) AdmitRedrive(ctx context.Context, queue string) error {
 // dead letters.
 func (o *Handle) Untrim(ctx context.Context, queue, brokerID string) error {
 	_, err := callShard(ctx, o, func(sh *shard, done func(struct{}, error)) {
-		sh.executions.Untrim(queue)
+		sh.remote.Trimmer.Use(queue)
 		if r := sh.stores.Active(brokerID); r != nil {
 			r.Store.Declare(queue, func(err error) { done(struct{}{}, err) })
 		} else {
@@ -87,9 +87,10 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 			if n > 0 || uncertain {
 				sh.executions.Track(queue)
 				sh.executions.Touch(queue)
+				sh.remote.Trimmer.Review(queue)
 			}
 			if counter == ledger.Redriven {
-				sh.executions.Untrim(queue) // a failed batch may have written copies too
+				sh.remote.Trimmer.Use(queue) // a failed batch may have written copies too
 			}
 			if n > 0 && counter == ledger.Redriven {
 				sh.executions.OnRemoteRedrive(queue)

@@ -19,7 +19,10 @@ import (
 )
 
 func (sh *shard) wireItems() {
-	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.remote.Losses}
+	sh.items = item.Table{
+		Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions,
+		Losses: &sh.remote.Losses, Keeper: &sh.remote.Outbox, Idle: &sh.remote.Trimmer,
+	}
 	sh.late = late.Table{Ledger: sh.ledger, Auditor: &sh.auditor, Executions: &sh.executions, Joins: &sh.joins, Mover: &sh.mover}
 }
 
@@ -45,6 +48,9 @@ func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove 
 		change.Requests = -1
 	}
 	o.send(funcEvent(func(sh *shard) {
+		if change != (wire.Removals{Requests: -1}) { // the broker does not identify the removed messages
+			sh.remote.Keeper.ReleaseDelayed(queueName)
+		}
 		sh.executions.AddRemovals(queueName, change)
 		sh.remote.Losses.CheckNow(queueName)
 	}))

@@ -46,6 +46,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	}
 	sh.remote.Outbox.Open()
 	sh.executions.Open()
+	sh.remote.Trimmer.Open()
 	sh.openEndings()
 	sh.remote.Migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
 	sh.recovery.Begin()

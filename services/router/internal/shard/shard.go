@@ -173,7 +173,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 // Received is like Arrived for the delivery of a remote broker.
 func (sh *shard) Received(e *broker.Entry, m *broker.Message) {
 	q := sh.queues.Of(e)
-	if sh.remote.SettleIfTransferred(q, e) {
+	if sh.remote.SettleIfTransferred(q, e) || sh.remote.Outbox.SettleIfAhead(q, e, m) {
 		return
 	}
 	if sh.items.Remote.IsSkipped(e, m) {

@@ -58,6 +58,8 @@ func (sh *shard) newSteps() []step {
 		{run: sh.decider.Tick, deadline: sh.decider.NextDeadline},
 		{run: sh.remote.Migrator.Tick, deadline: sh.remote.Migrator.NextDeadline, isRemote: true},
 		{run: sh.remote.Outbox.Tick, deadline: sh.remote.Outbox.NextDeadline, isRemote: true},
+		{run: sh.remote.Keeper.Tick, deadline: sh.remote.Keeper.NextDeadline, isRemote: true},
+		{run: sh.remote.Trimmer.Tick, deadline: sh.remote.Trimmer.NextDeadline, isRemote: true},
 		{run: sh.quarantine.Tick, deadline: sh.quarantine.NextDeadline},
 
 		// Remove what has expired or was replaced, so that it is not delivered.

@@ -153,6 +153,7 @@ func (sh *shard) wireRemote() {
 		Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
 		Jobs: &sh.jobs, Bindings: &sh.bindings, Stager: &sh.stager, Admission: &sh.admission, Tracker: &sh.tracker,
 		Results: &sh.results, Blocks: &sh.blocks, Mover: &sh.mover, Executions: &sh.executions, Items: &sh.items,
+		Spare: sh.env.ShardSpare,
 	})
 }
 

@@ -63,6 +63,29 @@ func (b *Broker) Withdraw(name string) (restore func()) {
 	}
 }
 
+// Lose deletes the ready messages of the matching queues that Waybill has numbered and written once, and returns their number.
+func (b *Broker) Lose(match func(name string) bool) (n int) {
+	isOriginal := func(m *record) bool {
+		d := decode([]record{*m})[0]
+		return m.isReady() && d.Message.Number != 0 && d.Copy == 0 && d.Meta.Generation == 0
+	}
+	b.locked(func() {
+		for name, q := range b.queues {
+			if match(name) {
+				n += int(q.count(isOriginal))
+				q.records = slices.DeleteFunc(q.records, isOriginal)
+			}
+		}
+	})
+	return n
+}
+
+// Len returns the number of a queue's ready messages.
+func (b *Broker) Len(name string) (n int) {
+	b.locked(func() { n = int(b.queue(name).count((*record).isReady)) })
+	return n
+}
+
 // DeadLetterAll dead-letters the messages of a queue, like a broker's own policy.
 func (b *Broker) DeadLetterAll(name string) {
 	b.locked(func() {

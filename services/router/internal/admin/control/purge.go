@@ -67,10 +67,12 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 // purge is the state of purging one queue.
 type purge struct {
 	*Purger
-	delayed bool
-	deleted int64
-	remote  []brokerpool.Queue
-	backoff time.Duration // the queue's delay before a second attempt
+	delayed    bool
+	deleted    int64
+	outbox     *outbox.Purge
+	hasDelayed bool // a broker has reported delayed messages
+	remote     []brokerpool.Queue
+	backoff    time.Duration // the queue's delay before a second attempt
 }
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
@@ -79,9 +81,21 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}
-	if err := cmp.Or(p.awaitHandovers(ctx, q), p.emptyOutbox(ctx, q)); err != nil {
+	if err := p.Exec(ctx, func() { p.outbox = p.Outbox.BeginPurge(q) }); err != nil {
 		return err
 	}
+	defer p.Exec(ctx, p.outbox.End) //nolint:errcheck // it fails only if the shard has closed
+	if err := cmp.Or(p.awaitHandovers(ctx, q), p.emptyOutbox(ctx)); err != nil {
+		return err
+	}
+	if err := p.discardReady(ctx, q); err != nil || len(p.remote) == 0 {
+		return err
+	}
+	return p.discardMissing(ctx)
+}
+
+// discardReady discards the ready messages in the ledger and on the remote brokers.
+func (p *purge) discardReady(ctx context.Context, q *queue.Queue) error {
 	keys, err := p.ledgerKeys(ctx, q, p.isReady)
 	if err != nil {
 		return err
@@ -128,13 +142,11 @@ func (p *purge) ledgerKeys(ctx context.Context, q *queue.Queue, match func(e *br
 }
 
 // emptyOutbox discards the committed messages that wait for the queue's broker, and waits for those that are being written.
-func (p *purge) emptyOutbox(ctx context.Context, q *queue.Queue) error {
-	var until ledger.Key
+func (p *purge) emptyOutbox(ctx context.Context) error {
 	isDone, deadline := false, time.Now().Add(settleTimeout)
 	err := p.Await(ctx, func() bool {
 		var n int64
-		until = cmp.Or(until, p.Outbox.NewestKey())
-		n, isDone = p.Outbox.Discard(q, until)
+		n, isDone = p.outbox.DiscardUnconfirmed()
 		p.deleted += n
 		return isDone || n == 0 && time.Now().After(deadline)
 	})
@@ -145,6 +157,16 @@ func (p *purge) emptyOutbox(ctx context.Context, q *queue.Queue) error {
 		return err
 	}
 	return p.Commit(ctx, func() error { return nil })
+}
+
+// discardMissing discards the messages that the brokers have lost, which the mesh would otherwise write again.
+func (p *purge) discardMissing(ctx context.Context) (err error) {
+	for n := int64(shardhost.StepSize); n == shardhost.StepSize && err == nil; {
+		n = 0
+		err = p.Commit(ctx, func() error { n = p.outbox.DiscardMissing(p.hasDelayed); return nil })
+		p.deleted += n
+	}
+	return err
 }
 
 // awaitHandovers waits until the messages that are leaving the shard have arrived, if the purge includes delayed
@@ -203,6 +225,7 @@ func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err
 		if err != nil {
 			return 0, 0, err
 		}
+		p.hasDelayed = p.hasDelayed || depth.Delayed > 0
 		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().CanPurgeDelayed() {
 			if delay := max(rq.Info().Defaults.RetryDelay, p.backoff); delay > stallTimeout-quietPeriod {
 				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which can take %v or more: pause the queue, and purge it when they are due", rq.Name(), delay)

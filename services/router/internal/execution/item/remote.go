@@ -80,6 +80,9 @@ func (rm *Remote) IsPending(queueName string, number uint64) bool {
 	return rm.pending(queueName, number) != nil
 }
 
+// PendingCount returns the number of a queue's pending items.
+func (rm *Remote) PendingCount(queueName string) int64 { return rm.table.Counts(queueName).Pending }
+
 // End stages that a number is no longer needed, because its message was withdrawn or is back in the ledger.
 func (rm *Remote) End(queueName string, number uint64) {
 	if e := rm.pending(queueName, number); e != nil {
@@ -193,6 +196,7 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 			rm.storeFailure(t.failureOf(e), cause, meta)
 		}
 	case outcome == ledger.Retried:
+		t.Keeper.OnRetried(e.Queue.Name, m.Number, meta.Due)
 	case isSuccess(outcome):
 		t.Ledger.DeleteRecord(pending)
 	default:
@@ -230,23 +234,23 @@ const (
 
 // FailMissing stages that a batch of a queue's pending items has failed. A late arrival resumes its item. An item fails as
 // dead-lettered instead if its number is a key of deadLetters, as when the broker has applied its own policy.
-// FailMissing returns the number of the other items.
-func (rm *Remote) FailMissing(queueName string, cause MissingCause, deadLetters map[uint64]*message.Meta) (missing int) {
-	room := MaxBatch
+// Any other item stays pending if isKept is true for its number. FailMissing returns the number of the items that have
+// failed, and of those among them that are missing.
+func (rm *Remote) FailMissing(queueName string, cause MissingCause, deadLetters map[uint64]*message.Meta, isKept func(number uint64) bool) (failed, missing int) {
 	for number, e := range rm.table.routeOf(queueName).numbered {
-		if room == 0 {
+		if failed == MaxBatch {
 			break
 		}
 		if e == nil || e.RecordKind() != ledger.RecordPending {
 			continue
 		}
-		room--
 		if meta := deadLetters[number]; meta != nil && meta.Generation >= rm.table.recordOf(e).generation {
 			rm.fail(e, 0, meta)
-			continue
+			failed++
+		} else if !isKept(number) {
+			rm.fail(e, flags(cause), nil)
+			failed, missing = failed+1, missing+1
 		}
-		rm.fail(e, flags(cause), nil)
-		missing++
 	}
-	return missing
+	return failed, missing
 }

@@ -23,6 +23,8 @@ type Table struct {
 	Reader *shardhost.Reader
 	Shard  Shard
 	Losses Watcher
+	Keeper Keeper
+	Idle   IdleWatcher
 	// Remote is set by Open.
 	Remote Remote
 
@@ -56,6 +58,20 @@ type Watcher interface {
 	Watch(queueName string)
 	// Suspects reports whether the pending items of a queue have been missing for some seconds.
 	Suspects(queueName string) bool
+}
+
+// Keeper holds the messages of pending items, so that they can be written again.
+type Keeper interface {
+	// OnEnded is called when the deletion of a pending record is being staged.
+	OnEnded(queueName string, number uint64)
+	// OnRetried is called when a broker has stored a copy that it delivers at due, in Unix nanoseconds.
+	OnRetried(queueName string, number uint64, due int64)
+}
+
+// IdleWatcher finds the remote queues that hold nothing.
+type IdleWatcher interface {
+	// Use is called when a queue gets its first pending item, and when its last one ends.
+	Use(queueName string)
 }
 
 // Run describes an execution.
@@ -230,7 +246,9 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 		if r.Pending == 0 {
 			t.Losses.Watch(rec.queue)
 		}
-		r.Pending += n
+		if r.Pending += n; r.Pending == n || r.Pending == 0 {
+			t.Idle.Use(rec.queue)
+		}
 	case ledger.RecordAbsence:
 		r.Absent += n
 		if rec.has(flagScheduled) {
@@ -310,6 +328,9 @@ func (t *Table) forget(e *ledger.Entry) {
 	rec := t.recordOf(e)
 	g, r := t.count(rec, -1)
 	t.Shard.BacklogChanged(rec.queue)
+	if rec.kind == ledger.RecordPending {
+		t.Keeper.OnEnded(rec.queue, rec.number)
+	}
 	if r.numbered[rec.number] == e {
 		delete(r.numbered, rec.number)
 		t.numbers.persist(rec.queue, rec.number, rec.owner)

@@ -171,7 +171,7 @@ func (t *Table) count(e entry, sign int) {
 	if e.kind == ledger.RecordSkip && sign < 0 { // a skip is final, and its record can outlive the join
 		return
 	}
-	if e.kind == ledger.RecordOutbox { // its pending record stands for it
+	if e.kind == ledger.RecordOutbox || e.kind == ledger.RecordKept { // its pending record stands for it
 		return
 	}
 	if e.Join != 0 {

@@ -1,7 +1,8 @@
-// Package loss fails the pending items that their remote brokers no longer have (docs/decisions/0080-commit-first.md).
+// Package loss finds the pending items that their remote brokers no longer have (docs/decisions/0080-commit-first.md). It
+// writes those again whose messages the mesh has kept, and fails the others.
 //
-// This is the only conclusion that a shard draws about such items from depths and timers. It is safe even if it is wrong,
-// because an item that arrives later is resumed.
+// This is the only conclusion that a shard draws about such items from depths and timers. It is safe even if it is wrong:
+// only one copy of a message takes effect, and a failed item that arrives later is resumed.
 package loss
 
 import (
@@ -16,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
@@ -25,6 +27,8 @@ const (
 	// A quiet queue is sampled after minInterval. The interval doubles while its brokers have messages.
 	minInterval = time.Second
 	maxInterval = 16 * time.Second
+	// keptInterval applies while all missing items wait for their next rewrite.
+	keptInterval = 4 * time.Second
 	// maxQueries limits a shard's concurrent samples, and queryPause their rate.
 	maxQueries = 4
 	queryPause = 20 * time.Millisecond
@@ -38,6 +42,7 @@ type Detector struct {
 	Items      *item.Table
 	Accounts   *reconcile.Accounts
 	Executions *execution.Table
+	Outbox     *outbox.Outbox
 
 	watches   map[string]*watch
 	alarms    clock.Alarms[*watch]
@@ -52,6 +57,10 @@ type watch struct {
 	activity   activity // at the latest check
 	emptySince int64    // since when all samples have found no message, or clock.Never
 	isQuerying bool
+	sampleAt   int64 // when the queue is sampled even if it is not quiet
+	// mark is the first sample that has found no ready message, although the kept messages that are still missing were
+	// expected by then. It is nil until a sample finds none.
+	mark *outbox.Absence
 }
 
 // activity changes whenever a message of a queue moves between the shard and a broker.
@@ -69,7 +78,7 @@ func (d *Detector) Watch(name string) {
 	if d.watches == nil {
 		d.watches = make(map[string]*watch)
 	}
-	d.watches[name] = &watch{name: name}
+	d.watches[name] = &watch{name: name, sampleAt: d.Clock.Now + int64(driver.MaxDepthLag)}
 	d.restart(d.watches[name])
 }
 
@@ -124,10 +133,11 @@ func (d *Detector) isQuiet(w *watch) bool {
 	return false
 }
 
-// Tick samples the quiet queues that are due.
+// Tick samples the queues that are due. One that is never quiet can still have lost kept messages.
 func (d *Detector) Tick() {
 	for n := 0; n < shardhost.StepSize && d.NextDeadline() <= d.Clock.Now; n++ {
-		if w, _ := d.alarms.TakeDue(d.Clock.Now); !w.isQuerying && d.isQuiet(w) {
+		w, _ := d.alarms.TakeDue(d.Clock.Now)
+		if !w.isQuerying && (d.isQuiet(w) || w.sampleAt <= d.Clock.Now && d.Outbox.Keeper.Confirmed(w.name) > 0) {
 			d.startSample(w)
 		}
 	}
@@ -144,11 +154,13 @@ func (d *Detector) NextDeadline() int64 {
 func (d *Detector) startSample(w *watch) {
 	d.queries, d.nextQuery, w.isQuerying = d.queries+1, d.Clock.Now+int64(queryPause), true
 	brokers := d.Stores.BrokersOf(w.name)
-	s := &sample{isOverdue: w.emptySince <= d.Clock.Now-int64(d.patience(w.name))}
+	w.sampleAt = d.Clock.Now + int64(driver.MaxDepthLag)
+	s := &sample{began: d.Clock.Now, isOverdue: w.emptySince <= d.Clock.Now-int64(d.patience(w.name)), mayRewrite: d.isRewriteDue(w)}
 	d.Stores.Spawn(func() {
 		err := s.read(context.Background(), brokers)
 		d.Stores.Post(func() {
-			if d.queries, w.isQuerying = d.queries-1, false; d.isQuiet(w) {
+			d.queries, w.isQuerying = d.queries-1, false
+			if d.rewriteMissing(w, s, err); d.isQuiet(w) {
 				d.observe(w, s, err)
 			}
 		})
@@ -157,22 +169,26 @@ func (d *Detector) startSample(w *watch) {
 
 // sample is what the brokers of a queue report.
 type sample struct {
+	began       int64
 	isOverdue   bool // the queue has been empty for longer than its brokers can omit a message
+	mayRewrite  bool // see Detector.isRewriteDue
 	depth       driver.Depth
-	deadLetters map[uint64]*message.Meta // by item number; read only if the queue is overdue and still empty
+	deadLetters map[uint64]*message.Meta // by item number; read only if items may fail or be written again
 }
+
+func (s *sample) isEmpty() bool { return s.depth.Ready+s.depth.Unacked+s.depth.Delayed == 0 }
 
 // read queries the brokers. It blocks.
 func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
 	var withDeadLetters []*brokerpool.Queue
 	err := brokerpool.QueryDepths(ctx, brokers, func(rq *brokerpool.Queue, on driver.Depth, err error) error {
-		s.depth.Ready, s.depth.Delayed = s.depth.Ready+on.Ready+on.Unacked, s.depth.Delayed+on.Delayed
+		s.depth.Ready, s.depth.Unacked, s.depth.Delayed = s.depth.Ready+on.Ready, s.depth.Unacked+on.Unacked, s.depth.Delayed+on.Delayed
 		if on.Dead > 0 {
 			withDeadLetters = append(withDeadLetters, rq)
 		}
 		return err
 	})
-	if err != nil || !s.isOverdue || s.depth.Ready+s.depth.Delayed > 0 {
+	if isNeeded := s.isOverdue && s.isEmpty() || s.mayRewrite && s.depth.Ready == 0; err != nil || !isNeeded {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, shardenv.QueryTimeout)
@@ -190,14 +206,17 @@ func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
 
 // observe applies a sample of a quiet queue. An outage of a broker restarts the waiting period.
 func (d *Detector) observe(w *watch, s *sample, err error) {
-	if err != nil || s.depth.Ready+s.depth.Delayed > 0 {
+	if err != nil || !s.isEmpty() {
 		w.interval, w.emptySince = min(2*w.interval, maxInterval), clock.Never
 		d.alarms.Set(w, d.Clock.Now+int64(w.interval))
 		return
 	}
 	w.emptySince = min(w.emptySince, d.Clock.Now)
 	removals, cause := d.Executions.Removals(w.name), item.MissingLost
-	if removals.Messages >= w.activity.pending {
+	if removals.Requests > 0 { // a crash has interrupted the request
+		d.Outbox.Keeper.ReleaseDelayed(w.name)
+	}
+	if removals.Messages > 0 && removals.Messages >= w.activity.pending-d.Outbox.Keeper.Confirmed(w.name) {
 		cause = item.MissingCancelled
 	} else if removals.Requests > 0 {
 		cause = item.MissingMaybeCancelled
@@ -207,13 +226,18 @@ func (d *Detector) observe(w *watch, s *sample, err error) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}
-	if missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters); missing > 0 && cause == item.MissingLost {
+	failed, missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters, func(number uint64) bool { return d.Outbox.Keeper.Has(w.name, number) })
+	if missing > 0 && cause == item.MissingLost {
 		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", missing)
 	}
-	if w.activity = d.activityOf(w.name); w.activity.pending == 0 {
+	if w.activity = d.activityOf(w.name); w.activity.pending == d.Outbox.Keeper.Confirmed(w.name) {
 		d.Executions.AddRemovals(w.name, wire.Removals{Messages: -removals.Messages, Requests: -removals.Requests})
 	}
-	d.alarms.Set(w, d.Clock.Now) // for the next batch
+	if failed > 0 {
+		d.alarms.Set(w, d.Clock.Now) // for the next batch
+	} else {
+		d.alarms.Set(w, d.Clock.Now+int64(keptInterval))
+	}
 }
 
 // patience returns how long the brokers of a queue can omit a message from their depths.

@@ -9,8 +9,10 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -27,6 +29,9 @@ type line struct {
 	// message and store the next, so the group's later messages wait here.
 	behind  map[string][]*outgoing
 	writing int
+	// refused holds the messages that lead their FIFO group and that the broker has refused for good; see mayEnterLedger.
+	refused  []*outgoing
+	rewrites int // the messages in all that a broker has confirmed before
 
 	err         error // of the latest failed write, until one succeeds
 	retryAt     int64
@@ -49,6 +54,11 @@ type outgoing struct {
 	group     string         // its key in line.behind, if leads is set
 	leads     bool
 	refusal   error // of an earlier message; it also applies to this one if that may be withdrawn
+
+	kept      *kept  // nil unless the Keeper has the message
+	copy      uint32 // the kept.copy of the latest write
+	isRewrite bool   // a broker has confirmed it before
+	isRefused bool   // see driver.IsPermanent
 }
 
 func (out *outgoing) number() uint64 { return uint64(out.record.Due) }
@@ -69,18 +79,37 @@ func (out *outgoing) reply(err error) {
 }
 
 func (l *line) add(out *outgoing) {
-	l.newest = out.record.Key
+	if out.kept != nil {
+		out.kept.write = out
+	}
+	if out.isRewrite {
+		l.rewrites++
+	}
+	l.newest = max(l.newest, out.record.Key)
 	l.all[out], l.waiting = struct{}{}, append(l.waiting, out)
 	l.bytes += int64(out.record.Size)
 	l.queue.AddStaged(1, int64(out.record.Size))
 	l.schedule()
 }
 
-// remove deletes out's record, and increments the given counters in the same commit.
-func (l *line) remove(out *outgoing, counters ...ledger.Counter) {
+// remove deletes out's record, and ends its writes.
+func (l *line) remove(out *outgoing) {
+	l.Keeper.forget(out.kept)
 	l.Ledger.DeleteRecord(out.record)
-	for _, c := range counters {
-		l.Ledger.CountWith(out.record.Queue, c)
+	l.finish(out)
+}
+
+// countPublished counts out in the commit that ends its first write.
+func (l *line) countPublished(out *outgoing) {
+	if !out.isRewrite {
+		l.Ledger.CountWith(out.record.Queue, ledger.Published)
+	}
+}
+
+// finish ends the writes of out.
+func (l *line) finish(out *outgoing) {
+	if out.isRewrite {
+		l.rewrites--
 	}
 	delete(l.all, out)
 	l.setBody(out, nil)
@@ -136,6 +165,7 @@ func (l *line) advance(limit int) (n int) {
 	if l.mustRewind && l.writing == 0 {
 		l.rewind()
 	}
+	l.resumeRefused()
 	if len(l.waiting) > 0 && !l.mayWrite() {
 		l.pause(retryDelay / 10)
 		return 0
@@ -170,7 +200,7 @@ func (l *line) rewind() {
 		out.leads = false
 	}
 	clear(l.behind)
-	l.mustRewind = false
+	l.refused, l.mustRewind = nil, false
 }
 
 // load reads the next bodies from the log.
@@ -210,19 +240,26 @@ func (l *line) write(out *outgoing) {
 	case out.refusal != nil && out.mayWithdraw():
 		l.withdraw(out, out.refusal)
 	case !l.claimGroup(out):
-	case r == nil:
+	case out.isRefused && r != nil && !l.mayEnterLedger(out):
+		l.refused = append(l.refused, out)
+	case out.isRefused, r == nil:
 		l.storeInLedger(out)
 	default:
+		p := broker.Publish{Message: out.message, Queue: l.queue.Name, Segment: l.Segments.PublishTag(l.queue)}
+		if out.kept != nil {
+			out.copy = out.kept.copy
+			p.Copy, p.IsKept = out.copy, l.keeps(r) && l.Keeper.hasAmpleRoom(out.kept)
+		}
 		out.writingTo = r
 		l.writing++
 		r.PendingPublishes++
-		done := func(err error) {
+		p.Done = func(err error) {
 			if out.writingTo == r {
 				l.onWritten(out, err)
 			}
 		}
-		if err := r.Store.Publish(broker.Publish{Message: out.message, Queue: l.queue.Name, Segment: l.Segments.PublishTag(l.queue), Done: done}); err != nil {
-			done(err)
+		if err := r.Store.Publish(p); err != nil {
+			p.Done(err)
 		} else if out.mayWithdraw() { // after a refusal, it has no position to keep
 			l.release(out)
 		}
@@ -249,11 +286,31 @@ func (l *line) claimGroup(out *outgoing) bool {
 	return out.leads
 }
 
-// storeInLedger turns out into an entry, which ends its number. Its queue has migrated to the builtin broker, or it is too
-// large for the remote one.
+// mayEnterLedger reports whether a refused message can become an entry now. An entry is delivered before the messages on
+// the broker, so the earlier ones of its FIFO group must have ended. The group of an item that the Keeper lacks is unknown.
+func (l *line) mayEnterLedger(out *outgoing) bool {
+	if !out.leads || out.kept == nil {
+		return true
+	}
+	return out.kept.predecessor(l.queue) == nil && l.Items.PendingCount(l.queue.Name) <= l.Keeper.count(l.queue.Name)
+}
+
+// resumeRefused passes the refused messages that need not wait any longer to write.
+func (l *line) resumeRefused() {
+	l.refused = slices.DeleteFunc(l.refused, func(out *outgoing) bool {
+		isReady := l.mayEnterLedger(out)
+		if isReady {
+			l.waiting = append(l.waiting, out)
+		}
+		return isReady
+	})
+}
+
+// storeInLedger turns out into an entry, which ends its number. Its queue has migrated to the builtin broker, or the remote
+// one has refused it for good.
 func (l *line) storeInLedger(out *outgoing) {
 	l.Ledger.Atomically(int(out.record.Size)+ledger.MaxMetadataSize, func() {
-		if err := l.Stores.Builtin.Publish(broker.Publish{Message: out.message, Queue: l.queue.Name}); err != nil {
+		if err := l.accept(out); err != nil {
 			l.fail(err)
 			return
 		}
@@ -263,11 +320,28 @@ func (l *line) storeInLedger(out *outgoing) {
 	})
 }
 
+// accept stages the entry of storeInLedger. A message that was counted as published counts as moved from its broker.
+func (l *line) accept(out *outgoing) error {
+	if !out.isRewrite {
+		return l.Stores.Builtin.Publish(broker.Publish{Message: out.message, Queue: l.queue.Name})
+	}
+	err := l.Ledger.Adopt(out.message, message.Meta{Queue: l.queue.Name, Attempt: 1}, nil, nil)
+	if err == nil {
+		l.Ledger.CountWith(out.record.Queue, ledger.HandoversSent)
+		l.Ledger.CountWith(out.record.Queue, ledger.Moved)
+	}
+	return err
+}
+
 func (l *line) onWritten(out *outgoing, err error) {
-	out.writingTo.PendingPublishes--
+	r := out.writingTo
+	r.PendingPublishes--
 	out.writingTo = nil
 	l.writing--
 	switch {
+	case err == nil && out.kept != nil && l.keeps(r):
+		l.err = nil
+		l.keep(out)
 	case err == nil:
 		l.err = nil
 		l.confirm(out)
@@ -278,30 +352,59 @@ func (l *line) onWritten(out *outgoing, err error) {
 		l.fail(err)
 	case out.mayWithdraw():
 		l.withdraw(out, err)
-	case protocol.CodeOf(err) == protocol.CodePayloadTooLarge && !l.queue.IsFIFO():
-		l.storeInLedger(out)
+	case driver.IsPermanent(err):
+		out.isRefused, l.err, l.waiting = true, nil, append(l.waiting, out)
+		out.reply(nil)
+		l.schedule()
 	default:
 		out.reply(nil)
 		l.fail(err)
 	}
 }
 
+// keeps reports whether the mesh keeps the messages that r has confirmed. It cannot tell a loss from their delivery to
+// another program.
+func (o *Outbox) keeps(r *stores.Remote) bool {
+	return !r.IsShared && o.Ledger.Require(format.KeptMessages) == nil
+}
+
+// confirm deletes a message that a broker has stored, or whose item has ended.
 func (l *line) confirm(out *outgoing) {
-	l.remove(out, ledger.Published)
+	l.remove(out)
+	l.countPublished(out)
 	out.reply(nil)
+}
+
+// keep is like confirm for a message that stays in the Keeper.
+func (l *line) keep(out *outgoing) {
+	k := out.kept
+	l.Keeper.confirm(k)
+	l.countPublished(out)
+	l.finish(out)
+	out.reply(nil)
+	if out.copy != k.copy { // a rewrite was requested during the write
+		l.addRewrite(k)
+	}
 }
 
 func (l *line) discard(out *outgoing) {
 	l.Ledger.Atomically(recordRoom, func() {
-		l.Items.Cancel(l.queue.Name, out.number())
-		if l.queue.HasEnded() {
-			l.Results.CancelledWithExecution(l.queue.Name, out.record.ID)
-		} else {
-			l.Results.Cancelled(l.queue.Name, out.record.ID)
-		}
-		l.remove(out, ledger.Published, ledger.Discarded)
+		l.cancelItem(l.queue, out.record)
+		l.remove(out)
+		l.countPublished(out)
+		l.Ledger.CountWith(out.record.Queue, ledger.Discarded)
 	})
 	out.reply(nil)
+}
+
+// cancelItem stages that the message of a record is discarded.
+func (o *Outbox) cancelItem(q *queue.Queue, record *ledger.Entry) {
+	o.Items.Cancel(q.Name, uint64(record.Due))
+	if q.HasEnded() {
+		o.Results.CancelledWithExecution(q.Name, record.ID)
+	} else {
+		o.Results.Cancelled(q.Name, record.ID)
+	}
 }
 
 // isTemporary reports whether a write that has failed with err can succeed without a change of the configuration.

@@ -1,7 +1,8 @@
 // Package outbox writes the committed messages of executions to remote brokers (docs/decisions/0080-commit-first.md).
 //
 // The ledger holds each message in a ledger.RecordOutbox until its broker confirms it. A failed write is repeated, also by
-// the shard's next owner. All copies have the same number, so only one takes effect.
+// the shard's next owner. All copies have the same number, so only one takes effect. A Keeper then holds the message
+// until its item ends, so that it can be written again if the broker loses it.
 package outbox
 
 import (
@@ -46,22 +47,55 @@ type Outbox struct {
 	Items    *item.Remote
 	Results  *result.Table
 	Lease    shardenv.Lease
+	Keeper   *Keeper
 
 	lines       map[*queue.Queue]*line
 	due         clock.Alarms[*line]
 	cachedBytes int64
 	uncommitted int
 	newest      ledger.Key
-	attached    []*stores.Remote // at the last Tick
+	purging     map[string]ledger.Key // by queue; see Purge
+	attached    []*stores.Remote      // at the last Tick
 }
 
 // Open resumes the writes of the shard's previous owner.
 func (o *Outbox) Open() {
 	o.lines = make(map[*queue.Queue]*line)
 	for e := range o.Ledger.Records() {
-		if e.RecordKind() == ledger.RecordOutbox {
-			o.lineOf(e).add(&outgoing{record: e, stagedAt: o.Stores.LastKey()})
+		switch kind := e.RecordKind(); {
+		case kind == ledger.RecordOutbox:
+			o.lineOf(e).add(&outgoing{record: e, stagedAt: o.Stores.LastKey(), kept: o.track(e)})
+		case kind != ledger.RecordKept:
+		case o.Items.IsPending(e.Queue.Name, uint64(e.Due)):
+			o.Keeper.restore(e)
+			o.newest = e.Key
+		default:
+			o.Ledger.DeleteRecord(e)
 		}
+	}
+}
+
+// track adds the message of a new record to the Keeper, unless its item has ended or has no record.
+func (o *Outbox) track(record *ledger.Entry) *kept {
+	name, number := record.Queue.Name, uint64(record.Due)
+	if number == 0 || !o.Items.IsPending(name, number) && !o.Items.IsCommitting(name, number) {
+		return nil
+	}
+	return o.Keeper.add(record)
+}
+
+// OnEnded implements item.Keeper.
+func (o *Outbox) OnEnded(queueName string, number uint64) {
+	o.Keeper.forget(o.Keeper.find(queueName, number))
+	if l := o.lines[o.Queues.Lookup(queueName)]; l != nil && len(l.refused) > 0 {
+		l.schedule()
+	}
+}
+
+// OnRetried implements item.Keeper.
+func (o *Outbox) OnRetried(queueName string, number uint64, due int64) {
+	if k := o.Keeper.find(queueName, number); k != nil {
+		k.expectedAt, k.mayBeDelayed = o.Clock.Now+max(0, due-o.Clock.Wall), true
 	}
 }
 
@@ -90,7 +124,7 @@ func (o *Outbox) Err(q *queue.Queue) error {
 // Len returns the number of q's committed messages that its broker has not confirmed. No counter includes them yet.
 func (o *Outbox) Len(q *queue.Queue) int64 {
 	if l := o.lines[q]; l != nil {
-		return int64(len(l.all))
+		return int64(len(l.all) - l.rewrites)
 	}
 	return 0
 }
@@ -105,7 +139,9 @@ func (o *Outbox) IsFlushing(q *queue.Queue) bool {
 func (o *Outbox) Add(q *queue.Queue, m *message.Message, size int, key *ledger.DedupKey, from queue.OutboxPublisher) (err error) {
 	o.Ledger.Atomically(size+recordRoom, func() {
 		o.Items.Add(q.Name, m, q.Remote())
-		err = o.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordOutbox, Queue: q.Name, Value: int64(m.Number), Dedup: key, Tag: from}, m)
+		err = o.Ledger.StoreRecord(ledger.Record{
+			Kind: ledger.RecordOutbox, Queue: q.Name, Value: int64(m.Number), Generation: uint32(message.GroupHash(m.Group)), Dedup: key, Tag: from,
+		}, m)
 	})
 	if err == nil {
 		o.uncommitted++
@@ -120,7 +156,7 @@ func (o *Outbox) Committed(c *ledger.Commit) {
 		return
 	}
 	o.uncommitted--
-	l, out := o.lineOf(c.Entries[0]), &outgoing{record: c.Entries[0], publisher: from, seq: c.Seq}
+	l, out := o.lineOf(c.Entries[0]), &outgoing{record: c.Entries[0], publisher: from, seq: c.Seq, kept: o.track(c.Entries[0])}
 	l.add(out)
 	if out.stagedAt = from.Accepted(); o.cachedBytes < maxCachedBytes {
 		o.setBody(out, c.Message)
@@ -229,13 +265,13 @@ func (o *Outbox) NextDeadline() int64 { return o.due.Next() }
 // IsEmpty reports whether no queue has a committed message in the outbox.
 func (o *Outbox) IsEmpty() bool { return len(o.lines) == 0 }
 
-// IsIdle reports whether each message is confirmed or waits after a failed write.
+// IsIdle reports whether each message is confirmed or waits after a failed or refused write.
 func (o *Outbox) IsIdle() bool {
 	if o.uncommitted > 0 {
 		return false
 	}
 	for _, l := range o.lines {
-		if l.err == nil {
+		if l.err == nil && (len(l.refused) == 0 || l.writing > 0) {
 			return false
 		}
 	}

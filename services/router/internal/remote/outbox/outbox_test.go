@@ -15,6 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
@@ -45,12 +47,19 @@ type fixture struct {
 	outbox  Outbox
 	writes  map[string]broker.Publish // the latest write of each body
 	foreign int
+	level   format.Level
+	spare   wire.Usage
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
+	return newFixtureAt(t, format.Newest)
+}
+
+func newFixtureAt(t *testing.T, level format.Level) *fixture {
+	t.Helper()
 	t.Parallel()
-	f := &fixture{t: t, conn: meshtest.Connect(t, meshtest.Server(t)), writes: map[string]broker.Publish{}}
+	f := &fixture{t: t, level: level, conn: meshtest.Connect(t, meshtest.Server(t)), writes: map[string]broker.Publish{}, spare: wire.Usage{Memory: 1 << 30, Storage: 1 << 30}}
 	f.open()
 	t.Cleanup(f.stop)
 	return f
@@ -64,10 +73,12 @@ func (f *fixture) must(err error) {
 }
 
 func (f *fixture) open() {
+	gate := format.NewGate(format.Current())
+	gate.Set(f.level)
 	f.leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: "router", Ledgers: 1, Instance: "test", Lease: time.Hour, Memory: true,
 		Open: func(ctx context.Context, shard string) (_ lease.Handle, err error) {
-			f.running, err = ledger.Open[func()](ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shard}, f)
+			f.running, err = ledger.Open[func()](ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shard, Gate: gate}, f)
 			return f.running, err
 		},
 	})
@@ -86,8 +97,9 @@ func (f *fixture) Opened(l *ledger.Ledger) {
 	f.Fixture, f.store = shardtest.New(f.t), b.Store
 	f.UseBroker(b)
 	segments := &migrate.Segments{Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues}
-	f.items = item.Table{Log: f.Log, Ledger: l, Reader: &f.reader, Shard: f, Losses: f}
+	f.items = item.Table{Log: f.Log, Ledger: l, Reader: &f.reader, Shard: f, Losses: f, Keeper: &f.outbox, Idle: f}
 	f.outbox = Outbox{Clock: &f.Clock, Ledger: l, Reader: &f.reader, Stores: &f.Stores, Queues: &f.Queues, Segments: segments, Items: &f.items.Remote, Lease: f}
+	f.outbox.Keeper = &Keeper{Clock: &f.Clock, Ledger: l, Spare: func() wire.Usage { return f.spare }}
 	f.items.Open()
 	f.outbox.Open()
 }
@@ -118,6 +130,7 @@ func (*fixture) HoldsLease() bool                               { return true }
 func (*fixture) RunOf(string) item.Run                          { return item.Run{Started: 2, IsTracked: true} }
 func (*fixture) Touch(string)                                   {}
 func (*fixture) Start(string)                                   {}
+func (*fixture) Use(string)                                     {}
 func (*fixture) Watch(string)                                   {}
 func (*fixture) BacklogChanged(string)                          {}
 func (f *fixture) NoteForeign(string)                           { f.foreign++ }
@@ -263,3 +276,80 @@ func TestOutbox_RestoresPendingRecordOfLaterCommit(t *testing.T) {
 }
 
 func (*fixture) Suspects(string) bool { return false }
+
+// rewriteMissing acts as if the broker had been empty for a minute.
+func (f *fixture) rewriteMissing() {
+	f.commit(func() {
+		f.Advance(time.Minute)
+		f.outbox.RewriteMissing(name, Absence{At: f.Clock.Now})
+	})
+}
+
+func (f *fixture) wantKeptRecords(want int) {
+	f.t.Helper()
+	f.commit(func() {
+		shardtest.Equal(f.t, "kept records", len(f.outbox.Ledger.RecordsOf("e", ledger.RecordKept)), want)
+	})
+}
+
+func TestKeeper_HoldsMessageUntilItsItemEnds(t *testing.T) {
+	f := newFixture(t)
+	f.add(new(publisher), "a", "b")
+	f.wantWrites("a", "b")
+	first := f.writes["b"]
+	shardtest.Equal(t, "the write may skip the wait for a new queue", first.IsKept, true)
+	f.reply("a", nil)
+	f.reply("b", nil)
+	f.deliver(*f.writes["a"].Message)
+	f.failOver()
+	f.wantWrites()
+	f.wantKeptRecords(1)
+	f.rewriteMissing()
+	f.wantWrites("b")
+	if again := f.writes["b"]; again.Message.Number != first.Message.Number || again.Message.ID != first.Message.ID || again.Copy == first.Copy {
+		t.Errorf("got %+v after %+v, want the same message as another copy", again, first)
+	}
+	f.reply("b", nil)
+	f.deliver(*first.Message)
+	f.wantKeptRecords(0)
+	f.commit(func() { shardtest.Equal(t, "published", f.outbox.Ledger.Queue(name).Counters.Get(ledger.Published), 2) })
+}
+
+func TestKeeper_HoldsNothing(t *testing.T) {
+	t.Parallel()
+	for condition, level := range map[string]format.Level{"with external consumers": format.Newest, "before finalizing": format.Oldest} {
+		t.Run(condition, func(t *testing.T) {
+			f := newFixtureAt(t, level)
+			f.commit(func() { f.Stores.Remotes[0].IsShared = level == format.Newest })
+			f.commit(func() {
+				m := &message.Message{ID: uuid.New(), Body: []byte("a"), Membership: message.Membership{Join: message.OutermostJoin}}
+				f.must(f.outbox.Add(f.Queues.GetOrCreate(name), m, 0, nil, new(publisher)))
+			})
+			f.wantWrites("a")
+			shardtest.Equal(t, "the write may skip the wait for a new queue", f.writes["a"].IsKept, false)
+			f.reply("a", nil)
+			f.wantKeptRecords(0)
+			f.rewriteMissing()
+			f.wantWrites()
+		})
+	}
+}
+
+func TestKeeper_ReleasesOldestMessagesWithoutRoom(t *testing.T) {
+	f := newFixture(t)
+	bodies := []string{"a", "b", "c", "d"}
+	f.commit(func() { f.spare.Memory = 3 * ledger.RecordKept.EstimateUsage(0).Memory })
+	f.add(new(publisher), bodies...)
+	f.wantWrites(bodies...)
+	for _, body := range bodies {
+		f.reply(body, nil)
+	}
+	f.commit(func() {
+		f.Advance(time.Second)
+		f.outbox.Keeper.Tick()
+	})
+	f.wantKeptRecords(2)
+	f.rewriteMissing()
+	f.wantWrites("c", "d")
+	shardtest.Equal(t, "the write may skip the wait for a new queue", f.writes["c"].IsKept, false)
+}

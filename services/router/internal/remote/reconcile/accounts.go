@@ -197,9 +197,9 @@ func (as *Accounts) adjust(queueName string, counter ledger.Counter, n int64, re
 
 // close ends the account of a queue that is no longer on any remote broker. The counters still
 // expect messages only if an operator ordered the removal. Those messages count as discarded, or as
-// written off if they were already missing.
-func (as *Accounts) close(queueName, reason string) {
-	remaining := as.ExpectedOnBrokers(queueName)
+// written off if they were already missing. kept of them stay expected, because the mesh writes them again.
+func (as *Accounts) close(queueName, reason string, kept int64) {
+	remaining := as.ExpectedOnBrokers(queueName) - kept
 	if a := as.byQueue[queueName]; a != nil && a.Missing > 0 {
 		lost := min(a.Missing, max(remaining, 0))
 		as.adjust(queueName, ledger.WrittenOff, lost, reason)
@@ -211,10 +211,10 @@ func (as *Accounts) close(queueName, reason string) {
 	delete(as.byQueue, queueName)
 }
 
-// BrokerRetired updates the account of a queue that was on the retired broker.
-func (as *Accounts) BrokerRetired(queueName, id string) {
+// BrokerRetired updates the account of a queue that was on the retired broker. The mesh has a copy of kept of its messages.
+func (as *Accounts) BrokerRetired(queueName, id string, kept int64) {
 	if !as.Stores.IsOnRemote(queueName) && as.PendingBrokerOf(queueName) == "" {
-		as.close(queueName, "broker retired")
+		as.close(queueName, "broker retired", kept)
 		return
 	}
 	a := as.accountFor(queueName)

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
@@ -441,14 +442,14 @@ func (b *batch) finish(e *broker.Entry, err error) {
 	q.AddStaged(-1, 0)
 	r.PendingPublishes--
 	b.Segments.OnPublishFinished(q, b.stagedAt[e])
-	switch code := protocol.CodeOf(err); {
+	switch {
 	case b.Stores.Entry(e.Key) != e:
 	case err == nil:
 		b.list.isFailing = false
 		b.Stores.Builtin.Settle(e, ledger.Moved) // e is not in its group, which may be waiting for a dead letter
 		b.Queues.CountWith(e, ledger.HandoversSent)
 		b.Queues.CountWith(e, ledger.HandoversReceived)
-	case code == protocol.CodePayloadTooLarge, code == protocol.CodeLimitExceeded:
+	case driver.IsPermanent(err), protocol.CodeOf(err) == protocol.CodeLimitExceeded:
 		b.keep(q, b.list, e)
 	default:
 		if !b.list.isFailing {

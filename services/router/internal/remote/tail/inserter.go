@@ -151,7 +151,7 @@ func (in *Inserter) insertChanged(q *queue.Queue, h *heldEntries) {
 // poll inserts the entries of the groups that are empty in the shard, unless their earlier messages may be inside r.
 // isCurrent reports whether that is still allowed when r has replied.
 func (in *Inserter) poll(q *queue.Queue, h *heldEntries, r *stores.Remote, isCurrent func() bool) {
-	if h.isQuerying || q.Demand().Window == 0 {
+	if h.isQuerying || q.Demand().Window == 0 && !q.IsTrimmed() {
 		return
 	}
 	var empty []uint64

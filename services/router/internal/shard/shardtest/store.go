@@ -152,6 +152,9 @@ func (s *Store) Transfer(e *broker.Entry, persist func(persisted func()) bool) b
 // Entry returns the entry with key k, or nil.
 func (s *Store) Entry(k ledger.Key) *broker.Entry { return s.entries[k] }
 
+// Holds reports whether the store has an entry with key k.
+func (s *Store) Holds(k ledger.Key) bool { return s.entries[k] != nil }
+
 // EntriesOf returns the entries of a queue in key order.
 func (s *Store) EntriesOf(name string) []*broker.Entry {
 	return slices.DeleteFunc(slices.Collect(s.Entries()), func(e *broker.Entry) bool { return e.Queue.Name != name })
