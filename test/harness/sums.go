@@ -134,6 +134,8 @@ func addResults(ctx context.Context, d *client.Delivery, _ span) error {
 // SumFleet is a client and the worker processes of one mesh. Its runs add up numbers in nested joins.
 type SumFleet struct {
 	Workers []*Worker
+	// IsPlain makes all runs succeed without an operator. It must be set before the first one starts.
+	IsPlain bool
 
 	t       *testing.T
 	mesh    *Mesh
@@ -196,10 +198,19 @@ func (f *SumFleet) AwaitHandler(route string) (w *Worker) {
 // SumExecution returns the execution id of a run of a SumFleet. Runs are numbered from 0.
 func SumExecution(run int) string { return "sum-" + strconv.Itoa(run) }
 
+// nth returns the number of the run that is started as the i-th.
+func (f *SumFleet) nth(i int) int {
+	if f.IsPlain {
+		return i * SumVariants
+	}
+	return i
+}
+
 // StartRuns starts the next n runs.
 func (f *SumFleet) StartRuns(n int) {
 	var starts sync.WaitGroup
-	for run := f.runs; run < f.runs+n; run++ {
+	for i := range n {
+		run := f.nth(f.runs + i)
 		id, whole := SumExecution(run), span{run, 0, sumTerms}
 		start := client.Start{
 			Input: []client.Message{{To: client.Queue(id, "split"), Data: encodeJSON(whole)}},
@@ -256,8 +267,8 @@ func (f *SumFleet) wantSum(run int) {
 // CheckSums fails the test unless every run succeeds with the exact sum and totals.
 func (f *SumFleet) CheckSums() {
 	var checks sync.WaitGroup
-	for run := range f.runs {
-		checks.Go(func() { f.wantSum(run) })
+	for i := range f.runs {
+		checks.Go(func() { f.wantSum(f.nth(i)) })
 	}
 	checks.Wait()
 }

@@ -19,7 +19,7 @@ SOAK_OVERLOAD ?= 10m
 # The duration of the pipeline load in soak-scale. It needs about ten minutes for a result.
 SOAK_PIPELINES ?= 14m
 
-SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-leftovers \
+SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-leftovers soak-loss \
 	soak-rabbitmq soak-rabbitmq-setups soak-artemis soak-pulsar
 
 SOAKTEST   = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
@@ -76,6 +76,9 @@ soak-scale:
 
 soak-leftovers:
 	WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestShortRuns_LeaveNothingOnBrokerAcrossKills
+
+soak-loss:
+	WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestRuns_SurviveDeletedQueuesAndKills
 
 soak-rabbitmq:
 	$(SOAKTEST) ./test/brokers/rabbitmq -run '^TestSoak|$(SOAK_BROKER_TESTS)'

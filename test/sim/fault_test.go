@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 	"github.com/waybill-mq/waybill/test/sim/model"
@@ -49,6 +50,13 @@ var (
 		{"stall broker", linkFault((*memory.Link).Stall)},
 		{"cut broker", linkFault(func(link *memory.Link, d time.Duration) { link.Cut(d, latency) })},
 		{"requeue late", linkFault(func(link *memory.Link, d time.Duration) { link.Cut(0, d) })},
+		{"lose messages", func(l *workload, _ *host, d time.Duration) {
+			for at := time.Duration(0); at < d; at += d / 8 {
+				l.after(at, func() {
+					l.broker.Lose(func(name string) bool { return strings.HasPrefix(scope.ExecutionOf(name), pipelinePrefix) })
+				})
+			}
+		}},
 		{"lag counts", func(l *workload, _ *host, d time.Duration) {
 			l.broker.SetCountLag(min(d, 5*time.Second))
 			l.after(longestFault, func() { l.broker.SetCountLag(0) })

@@ -53,25 +53,12 @@ func (f *fixture) wantCounts(got client.ExecutionStatus, want protocol.Execution
 	}
 }
 
-func TestRemoteItem_IsLostIfDeletedDuringCrash(t *testing.T) {
-	withRemoteQueue(t, func(f *fixture) {
-		const n = 50
-		for range n {
-			f.publish()
-		}
-		_, err := f.producer.CloseExecution(f.Context(), "e")
-		f.must(err)
-		time.Sleep(time.Second) // until the confirmations are committed, a new owner would write the messages again
-		f.crash()
-		f.broker.Withdraw(fixtureQueue)
-		f.start()
-		f.work()
-		harness.CheckLost(f, f.wantOutcome(protocol.ExecutionFailed), n)
-		f.skipAllItems()
-		if got := f.wantOutcome(protocol.ExecutionSucceeded); got.Skipped != n || got.Acknowledged != 0 {
-			f.Errorf("got %+v, want %d skipped items and no acknowledgment", got, n)
-		}
-	})
+// shareBroker declares that other programs consume the remote broker's queues, so the mesh keeps no copies.
+func (f *fixture) shareBroker() {
+	f.Helper()
+	_, err := mesh.Call(f.Context(), f.admin, wire.OpConfigEdit, wire.ConfigEdit{Change: []byte(`{"brokers": {"remote": {"config": {"external_consumers": true}}}}`)})
+	f.must(err)
+	time.Sleep(10 * time.Second)
 }
 
 func TestRemoteItem_IsDeadIfBrokerDeadLettersIt(t *testing.T) {
@@ -92,6 +79,7 @@ func TestRemoteItem_IsDeadIfBrokerDeadLettersIt(t *testing.T) {
 
 func TestRemoteItem_LateArrivalResumesLostItem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
+		f.shareBroker()
 		f.startJoined("a", "b")
 		restore := f.broker.Withdraw(fixtureQueue)
 		harness.Work(f, f.producer, "e", "r", echoPayload)
@@ -312,9 +300,12 @@ func TestOnceKey_OutlastsDeduplicationWindow(t *testing.T) {
 
 func TestRemoteItem_PurgeDoesNotLetBudgetSkipLostItems(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
+		f.shareBroker()
 		k := f.work(client.Backoff(time.Hour), client.MaxFailed(2))
 		input := slices.Repeat([]client.Message{{To: client.Queue("e", "r")}}, 2)
-		_, err := f.producer.StartExecution(f.Context(), "e", client.Start{Input: append(input, client.Message{To: client.Queue("e", "unserved")})})
+		_, err := f.producer.StartExecution(f.Context(), "e", client.Start{
+			Input: append(input, client.Message{To: client.Queue("e", "unserved")}), Final: &client.Message{To: client.Queue("e", "join")},
+		})
 		f.must(err)
 		harness.Receive(f, "the first input", k.deliveries).End <- nil
 		harness.Receive(f, "the second input", k.deliveries).End <- errScripted

@@ -97,3 +97,48 @@ func TestFailedExecution_KeepsOnlyDeadLettersOnBroker(t *testing.T) {
 		})
 	}
 }
+
+func TestWaitingExecution_KeepsOnlyQueuesThatHoldSomething(t *testing.T) {
+	for _, name := range variants("crash", "no crash") {
+		t.Run(name, func(t *testing.T) {
+			withRemoteQueue(t, func(f *fixture) {
+				release := make(chan struct{})
+				f.startTwoStages(0, func(ctx context.Context, d *client.Delivery) error {
+					if len(d.Data) > 0 {
+						return nil
+					}
+					select {
+					case <-release:
+					case <-ctx.Done():
+						return ctx.Err()
+					}
+					return d.Emit("r", []byte("after the wait"), client.Delay(10*aftermath))
+				})
+				f.wantObjects(fixtureQueue)
+				close(release)
+				f.wantObjects()
+				if name == "crash" {
+					f.crashAndRestart()
+					time.Sleep(5 * time.Second)
+					if got := f.broker.Objects(); len(got) > 0 {
+						f.Errorf("got %q after the restart, want no queue", got)
+					}
+				}
+				time.Sleep(10 * aftermath)
+				f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 4, Acknowledged: 4})
+			})
+		})
+	}
+}
+
+func TestIdleQueue_IsCreatedAgainByItsNextMessage(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		f.startTwoStages(0, func(ctx context.Context, d *client.Delivery) error {
+			sleep(ctx, 3*aftermath)
+			return d.Emit("first", nil, client.OnceKey("again"))
+		})
+		f.wantObjects(fixtureQueue)
+		time.Sleep(6 * aftermath)
+		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 5, Acknowledged: 5})
+	})
+}

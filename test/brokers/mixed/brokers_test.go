@@ -64,8 +64,12 @@ var kinds = []kind{
 
 func pulsarConfig(t *testing.T, p *live.Pulsar) string {
 	t.Helper()
+	return pulsarConfigIn(p, p.Namespace(t))
+}
+
+func pulsarConfigIn(p *live.Pulsar, namespace string) string {
 	return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d}}",
-		p.URL(), p.AdminURL(), live.Tenant, p.Namespace(t), backoff.Milliseconds())
+		p.URL(), p.AdminURL(), live.Tenant, namespace, backoff.Milliseconds())
 }
 
 var loopback = regexp.MustCompile(`127\.0\.0\.1:\d+`)

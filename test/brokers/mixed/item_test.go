@@ -100,7 +100,7 @@ func onPurgeableBrokers(t *testing.T, test func(*testing.T, *harness.Mesh, purge
 }
 
 // One execution loses its messages while the mesh is down, and another while it runs.
-func TestItems_FailIfDeletedOnBroker(t *testing.T) {
+func TestItems_AreWrittenAgainIfDeletedOnBroker(t *testing.T) {
 	t.Parallel()
 	onPurgeableBrokers(t, func(t *testing.T, m *harness.Mesh, b purgeable) {
 		const n = 50
@@ -118,7 +118,12 @@ func TestItems_FailIfDeletedOnBroker(t *testing.T) {
 		publishAndClose(executions[1])
 		b.purge()
 		for _, execution := range executions {
-			harness.CheckLost(t, awaitOutcome(t, c, execution), n)
+			harness.Work(t, c, execution, "r", func(context.Context, *client.Delivery) error { return nil })
+		}
+		for _, execution := range executions {
+			if got := awaitOutcome(t, c, execution); got.State != protocol.ExecutionSucceeded || got.Published != n || got.Acknowledged != n {
+				t.Errorf("got %+v, want success with %d published and acknowledged messages", got, n)
+			}
 		}
 	})
 }
@@ -161,6 +166,9 @@ func TestItems_SurviveRestoreWithBrokerAhead(t *testing.T) {
 		if got := awaitOutcome(t, c, "known"); got.State != protocol.ExecutionSucceeded {
 			t.Errorf("got %+v, want success", got)
 		}
-		harness.CheckLost(t, awaitOutcome(t, c, "closed"), 1) // the backup lacks the parent's acknowledgment
+		harness.Work(t, c, "closed", "parent", func(context.Context, *client.Delivery) error { return nil }) // the backup lacks its acknowledgment
+		if got := awaitOutcome(t, c, "closed"); got.State != protocol.ExecutionSucceeded || got.Acknowledged != 2 {
+			t.Errorf("got %+v, want success with the parent and its follow-up", got)
+		}
 	})
 }

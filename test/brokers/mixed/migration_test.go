@@ -51,10 +51,10 @@ func TestMigration_FollowsRepeatedRouteChanges(t *testing.T) {
 // stored messages, and the message must be delivered if the broker is added again.
 func TestForcedRetire_CountsMessagesAsDiscarded(t *testing.T) {
 	t.Parallel()
-	there := "adapter: {name: builtin}\nbrokers:\n  rabbit: {state: active, " + kinds[1].start(t)[1:] + "\nroutes:\n  - {pattern: /queue/left/**, broker: rabbit}\n"
+	there := smallStorage + "adapter: {name: builtin}\nbrokers:\n  rabbit: {state: active, " + kinds[1].start(t)[1:] + "\nroutes:\n  - {pattern: /queue/left/**, broker: rabbit}\n"
 	m := harness.Start(t, "--config", harness.WriteConfig(t, there))
 	c := m.Connect()
-	publish(t, c, client.Queue("left", "tasks"), "x")
+	publish(t, c, client.Queue("left", "tasks"), unkept)
 	m.Apply("routes: []\n")
 	if out := m.Run("broker", "drain", "rabbit"); out.Code != 0 {
 		t.Fatalf("draining: %+v", out)
@@ -70,8 +70,8 @@ func TestForcedRetire_CountsMessagesAsDiscarded(t *testing.T) {
 		received <- string(d.Data)
 		return nil
 	})
-	if data := harness.Receive(t, "the message left on the retired broker", received); data != "x" {
-		t.Errorf("got %s, want x", data)
+	if data := harness.Receive(t, "the message left on the retired broker", received); data != unkept {
+		t.Errorf("got %.20q, want the published payload", data)
 	}
 	m.Balanced()
 }

@@ -63,6 +63,12 @@ func purgeablePulsar(t *testing.T) purgeable {
 	}}
 }
 
+// The mesh writes a run's lost messages again if it has kept them. With the configuration smallStorage, it has no room to
+// keep the payload unkept.
+const smallStorage = "limits: {storage_bytes: 4194304}\n"
+
+var unkept = strings.Repeat("x", 400<<10)
+
 // fill stores two messages in each of four queues: ready messages, delayed messages, dead letters
 // and the backlog of a durable topic subscriber. It returns the names of the four queues.
 func fill(t *testing.T, m *harness.Mesh, k kind) []string {
@@ -77,7 +83,7 @@ func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 	}
 	for range 2 {
 		for _, to := range []client.Destination{client.Queue(e, "ready"), client.Queue(e, "delayed"), client.Queue(e, "dead"), client.Topic(k.topic())} {
-			publish(t, c, to, "x")
+			publish(t, c, to, unkept)
 		}
 	}
 	harness.Await(t, "delayed messages and dead letters", func() bool {
@@ -118,7 +124,7 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 		fmt.Fprintf(&entries, "  %s: %s\n", b.broker(), b.config)
 		fmt.Fprintf(&routes, "  - {pattern: /queue/%[1]s-*/**, broker: %[2]s}\n  - {pattern: /topic/%[1]s.**, broker: %[2]s}\n", b.name, b.broker())
 	}
-	m := harness.Start(t, "--config", harness.WriteConfig(t, "brokers:\n"+entries.String()+"routes:\n"+routes.String()))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, smallStorage+"brokers:\n"+entries.String()+"routes:\n"+routes.String()))
 	missing := make(map[string]int64)
 	for _, b := range brokers {
 		for _, queue := range fill(t, m, b.kind) {
@@ -164,10 +170,10 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 func startWithBacklog(t *testing.T, options string) (*harness.Mesh, purgeable) {
 	t.Helper()
 	b := purgeableRabbitMQ(t, options)
-	m := harness.Start(t, "--config", harness.WriteConfig(t, "adapter: "+b.config))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, smallStorage+"adapter: "+b.config))
 	c := m.Connect()
 	for range 3 {
-		publish(t, c, client.Queue("run", "tasks"), "x")
+		publish(t, c, client.Queue("run", "tasks"), unkept)
 	}
 	harness.Await(t, "the counts to be committed", func() bool { return m.Counter(wire.CountPublished) == 3 })
 	return m, b
