@@ -54,7 +54,8 @@ func TestSeed_AppliesEachKeyOnce(t *testing.T) {
 	expect("restart", first, nil)
 	expect("new key", second, nil)
 	expect("replaced key", first, users.ErrRevoked)
-	if err := store.Remove(ctx, "admin"); err != nil {
+	_, err = store.Add(ctx, wire.UserAddRequest{Name: "deputy", Role: wire.RoleAdmin, Credential: credentialOf("deputy")})
+	if err := errors.Join(err, store.Remove(ctx, "admin")); err != nil {
 		t.Fatal(err)
 	}
 	expect("removed user", second, users.ErrRevoked)

@@ -77,6 +77,7 @@ func newRecord(q *wire.UserAddRequest) *record {
 // UNAVAILABLE if JetStream fails.
 type Store struct {
 	bucket kvdoc.Bucket
+	js     jetstream.JetStream
 	nc     *nats.Conn
 }
 
@@ -86,7 +87,7 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, nc: js.Conn()}, nil
+	return &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, js: js, nc: js.Conn()}, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -254,12 +255,51 @@ func (s *Store) update(ctx context.Context, r *record, revision uint64) (*wire.U
 	return &r.User, err
 }
 
-// Remove deletes a user, which revokes its credentials. It returns NOT_FOUND for an unknown user.
+// Remove deletes a user, which revokes its credentials. It returns NOT_FOUND for an unknown user, and
+// CONFLICT for the last admin with valid credentials.
 func (s *Store) Remove(ctx context.Context, name string) error {
-	if _, _, err := s.read(ctx, name); err != nil {
+	for {
+		// The deletion is stored only if the bucket has not changed since before the check. Otherwise, two
+		// instances could each remove one of the last two admins.
+		info, err := jswait.LeaderInfo(ctx, s.nc, "KV_"+Bucket)
+		if err != nil {
+			return unavailable(err)
+		}
+		if err := s.checkRemovable(ctx, name); err != nil {
+			return err
+		}
+		_, err = s.js.PublishMsg(ctx, kvdoc.DeleteMarker(Bucket, userKey+name), jetstream.WithExpectLastSequence(info.State.LastSeq))
+		if !kvdoc.IsWrongRevision(err) {
+			return unavailable(err)
+		}
+	}
+}
+
+// checkRemovable returns the error with which Remove refuses a user, or nil.
+func (s *Store) checkRemovable(ctx context.Context, name string) error {
+	u, err := s.Get(ctx, name)
+	if err != nil || !isActiveAdmin(u) {
 		return err
 	}
-	return unavailable(s.bucket.KV.Delete(ctx, userKey+name))
+	all, err := s.List(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range all {
+		if all[i].Name == name || all[i].Role != wire.RoleAdmin {
+			continue
+		}
+		other, err := s.Get(ctx, all[i].Name) // List may have read a lagging replica
+		if protocol.CodeOf(err) != protocol.CodeNotFound && (err != nil || isActiveAdmin(other)) {
+			return err
+		}
+	}
+	return protocol.Errorf(protocol.CodeConflict, "cannot remove user %s, because it is the last admin with valid credentials: add another admin first", name)
+}
+
+// isActiveAdmin reports whether u is an admin with a credential that has not expired.
+func isActiveAdmin(u *wire.User) bool {
+	return u.Role == wire.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c wire.Credential) bool { return !hasExpired(c, meshtime.Now()) })
 }
 
 // WasRemoved reports whether a user of the given name was removed and has not been added again.

@@ -61,6 +61,18 @@ func (b Bucket) Append(ctx context.Context, key string, data []byte, expected ui
 	return revision, b.Unavailable(err)
 }
 
+// DeleteMarker returns the message that deletes a key when it is published to JetStream.
+func DeleteMarker(bucket, key string) *nats.Msg {
+	return &nats.Msg{Subject: "$KV." + bucket + "." + key, Header: nats.Header{"KV-Operation": {"DEL"}}}
+}
+
+// IsWrongRevision reports whether JetStream refused a publish because of its expected revision.
+func IsWrongRevision(err error) bool {
+	refusal, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && (refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
+		refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
+}
+
 // List decodes the newest revision of each key that matches a subject pattern. It can hang until ctx ends if
 // a revision is purged from the bucket's stream meanwhile. The result is nil only if there is an error.
 func List[T any](ctx context.Context, b Bucket, pattern string, decode func(jetstream.KeyValueEntry) (T, error)) ([]T, error) {

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -27,8 +25,6 @@ type Manager struct {
 	RemoveRevoked func(ctx context.Context, user string) error
 	// ObserversOf returns the queues of the observers whose ids belong to a user.
 	ObserversOf func(ctx context.Context, user string) ([]string, error)
-
-	removing sync.Mutex // keeps two admins from removing each other at the same time
 }
 
 // Serve adds the user endpoints to service.
@@ -100,17 +96,6 @@ func (m *Manager) checkNoObservers(ctx context.Context, name string) error {
 func (m *Manager) remove(ctx context.Context, q wire.UserRemoveRequest) (protocol.Empty, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	m.removing.Lock()
-	defer m.removing.Unlock()
-	all, err := m.Store.List(ctx)
-	if err != nil {
-		return protocol.Empty{}, err
-	}
-	admins := slices.DeleteFunc(all, func(u wire.User) bool { return !isActiveAdmin(&u) })
-	if len(admins) == 1 && admins[0].Name == q.Name {
-		return protocol.Empty{}, protocol.Errorf(protocol.CodeConflict,
-			"cannot remove user %s, because it is the last admin with valid credentials: add another admin first", q.Name)
-	}
 	if err := m.Store.Remove(ctx, q.Name); err != nil {
 		return protocol.Empty{}, err
 	}
@@ -119,13 +104,6 @@ func (m *Manager) remove(ctx context.Context, q wire.UserRemoveRequest) (protoco
 			"user %s was removed, but some of its workers are still registered and will be removed automatically: %v", q.Name, err)
 	}
 	return protocol.Empty{}, nil
-}
-
-// isActiveAdmin reports whether u is an admin with a credential that has not expired.
-func isActiveAdmin(u *wire.User) bool {
-	return u.Role == wire.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c wire.Credential) bool {
-		return c.Expires.IsZero() || c.Expires.After(meshtime.Now())
-	})
 }
 
 // publicForm returns u as replies show it: with all its limits and without its token hashes.

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
@@ -96,9 +95,8 @@ func (b *Bucket) History(ctx context.Context, key string) ([]jetstream.KeyValueE
 // marker is purged at once, so a watcher can miss it. A record that is stored after the marker is kept.
 func (b *Bucket) Delete(ctx context.Context, key string, expected uint64) error {
 	// KeyValue.Delete does not return the marker's revision, which limits the purge.
-	marker := &nats.Msg{Subject: subjectPrefix + key, Header: nats.Header{"KV-Operation": {"DEL"}}}
-	ack, err := b.js.PublishMsg(ctx, marker, jetstream.WithExpectLastSequencePerSubject(expected))
-	if isWrongRevision(err) {
+	ack, err := b.js.PublishMsg(ctx, kvdoc.DeleteMarker(BucketName, key), jetstream.WithExpectLastSequencePerSubject(expected))
+	if kvdoc.IsWrongRevision(err) {
 		return kvdoc.ErrConflict
 	}
 	if err != nil {
@@ -106,13 +104,6 @@ func (b *Bucket) Delete(ctx context.Context, key string, expected uint64) error 
 	}
 	_ = b.PurgeThrough(ctx, key, ack.Sequence) // if this fails, a watcher's next full read finds the marker
 	return nil
-}
-
-// isWrongRevision reports whether JetStream refused a write because of its expected revision.
-func isWrongRevision(err error) bool {
-	refusal, ok := errors.AsType[*jetstream.APIError](err)
-	return ok && (refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
-		refusal.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
 }
 
 // Purge removes all revisions of the keys that match a subject pattern. Watchers are not notified.
