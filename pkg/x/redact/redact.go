@@ -22,6 +22,7 @@ var (
 	nextInList   = regexp.MustCompile(`,\s*(nats|tls|wss?|amqps?|stomps?|rediss?|pulsar|pulsar\+ssl)://`)
 	hostList     = regexp.MustCompile(`^` + hostPattern + `(,` + hostPattern + `)*$`)
 	longSegment  = regexp.MustCompile(`[^/]{20,}`)
+	httpPath     = regexp.MustCompile(`^(\s*` + schemePattern + `[^/?#]*/)[^?#]+`)
 	urlInText    = regexp.MustCompile(schemePattern + `\S*[^\s"'\x60:;,.)\]}]`)
 	wordWithAt   = regexp.MustCompile(`[^\s"'\x60]\S*@\S*[^\s"'\x60:;,.)}]`)
 	reference    = regexp.MustCompile(`^\{(file|env):[\w-][\w.-]{0,127}\}$`)
@@ -32,7 +33,7 @@ var (
 //
 //   - a password, or a user name without a password, which NATS treats as a token;
 //   - query values and the fragment;
-//   - HTTP path segments of 20 or more characters, where webhook providers put tokens.
+//   - HTTP path segments of 20 or more characters, which may be tokens.
 //
 // A password or query value that is a secret reference (see IsReference) is kept.
 //
@@ -44,6 +45,13 @@ func URL(address string) string {
 		urls[i], _ = maskURL(urls[i])
 	}
 	return strings.Join(urls, ",")
+}
+
+// WebhookURL is like URL for one HTTP URL, but masks its whole path. Receivers put tokens of any
+// length there.
+func WebhookURL(address string) string {
+	masked, _ := maskURL(address)
+	return httpPath.ReplaceAllString(masked, "${1}"+Mask)
 }
 
 // splitList splits only at commas that precede a scheme: others may be part of a password.

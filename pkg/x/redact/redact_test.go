@@ -86,3 +86,19 @@ func TestWriter_MasksAddressesWithoutScheme(t *testing.T) {
 		}
 	}
 }
+
+func TestWebhookURL_MasksWholePath(t *testing.T) {
+	t.Parallel()
+	for address, want := range map[string]string{
+		"https://h":                   "https://h",
+		"https://h:1/":                "https://h:1/",
+		"https://h/k3y":               "https://h/xxxxx",
+		"https://h/hooks/k3y/?to=a/b": "https://h/xxxxx?to=xxxxx",
+		"https://h?to=a/b":            "https://h?to=xxxxx",
+		"https://h/k3y,nats://k3y":    "https://h/xxxxx",
+	} {
+		if got := redact.WebhookURL(address); got != want {
+			t.Errorf("WebhookURL(%q) = %q, want %q", address, got, want)
+		}
+	}
+}

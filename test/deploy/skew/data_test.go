@@ -29,7 +29,7 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 
 	expect(t, b, url, "activation_timeout_ms: 12345", "config", "show")
 	expect(t, b, url, "session", "queue", "show", "turns", "--json")
-	expect(t, b, url, "https://hook.invalid/saved", "webhook", "show", "hook", "--json")
+	expect(t, b, url, "https://hook.invalid/xxxxx", "webhook", "show", "hook", "--json")
 	expect(t, b, url, "orders::observer:worker:billing", "observer", "ls", "--json")
 	expect(t, b, url, "queue.define", "mesh", "audit", "--json")
 	expect(t, b, url, "rejected", "dlq", "ls", "saved/dead", "--json")

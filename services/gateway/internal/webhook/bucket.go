@@ -32,7 +32,7 @@ type record struct {
 // redacted returns the webhook for use in replies, with the secrets in its URL masked.
 func (d *record) redacted() wire.Webhook {
 	w := d.Webhook
-	w.URL = redact.URL(w.URL)
+	w.URL = redact.WebhookURL(w.URL)
 	return w
 }
 

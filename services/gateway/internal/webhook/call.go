@@ -32,7 +32,7 @@ const (
 	maxIdleConnsPerHost    = 64
 	maxDrainBytes          = 64 << 10 // response bytes read so that the connection can be reused
 	maxExcerptBytes        = 512      // response bytes included in an error message
-	minTokenBytes          = 6        // shorter query values are not masked on their own in a response
+	minTokenBytes          = 6        // shorter path segments and query values are not masked on their own in a response
 	maxResponseHeaderBytes = 64 << 10
 )
 
@@ -142,7 +142,7 @@ func maskEcho(body []byte, request *url.URL) []byte {
 	const origin = "http://host"
 	for _, part := range []string{"?" + request.RawQuery, request.EscapedPath()} {
 		if len(part) > 1 {
-			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.URL(origin+part), origin)))
+			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.WebhookURL(origin+part), origin)))
 		}
 	}
 	for _, token := range tokensOf(request) {
@@ -153,15 +153,12 @@ func maskEcho(body []byte, request *url.URL) []byte {
 	return body[:min(len(body), maxExcerptBytes)]
 }
 
-// tokensOf returns the path segments and query values that redact.URL masks, both encoded and
-// decoded.
+// tokensOf returns the path segments and query values of a request, both encoded and decoded.
 func tokensOf(request *url.URL) []string {
 	var tokens []string
 	for segment := range strings.SplitSeq(request.EscapedPath(), "/") {
-		if alone := "http://host/" + segment; redact.URL(alone) != alone {
-			decoded, _ := url.PathUnescape(segment) // empty if the encoding is invalid
-			tokens = append(tokens, segment, decoded)
-		}
+		decoded, _ := url.PathUnescape(segment) // empty if the encoding is invalid
+		tokens = append(tokens, segment, decoded)
 	}
 	for parameter := range strings.SplitSeq(request.RawQuery, "&") {
 		name, value, _ := strings.Cut(parameter, "=")

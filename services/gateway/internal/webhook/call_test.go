@@ -110,6 +110,13 @@ func TestMaskEcho_MasksTokenOnItsOwnAndAtEndOfExcerpt(t *testing.T) {
 	}
 }
 
+func TestMaskEcho_MasksShortTokenInPath(t *testing.T) {
+	got := maskEcho([]byte("no route /in/S3cret: unknown key S3cret"), &url.URL{Path: "/in/S3cret"})
+	if want := "no route /xxxxx: unknown key xxxxx"; string(got) != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestCall_SignsAndHidesURL(t *testing.T) {
 	requests := make(chan *http.Request, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

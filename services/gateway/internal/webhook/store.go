@@ -49,9 +49,19 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, nc: nc, log: o.Logger}, nil
 }
 
-// Set creates or replaces a webhook.
+// Set creates or replaces a webhook. A replacement whose URL is the masked form of the stored one keeps
+// the stored URL, so that a client can read a webhook, change an option and write it back.
 func (s *Store) Set(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook, error) {
 	none := wire.Webhook{}
+	if q.Replace && redact.IsMasked(q.URL) {
+		d, err := s.get(ctx, q.Name)
+		if err != nil {
+			return none, err
+		}
+		if q.URL == d.redacted().URL {
+			q.URL, q.Revision = d.URL, cmp.Or(q.Revision, d.Revision)
+		}
+	}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
 		return none, err
 	}

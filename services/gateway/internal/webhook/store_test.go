@@ -69,6 +69,25 @@ func wantCode(t *testing.T, what string, err error, want protocol.Code) {
 	}
 }
 
+func TestStore_MasksPathAndKeepsItInReplace(t *testing.T) {
+	s, _ := openStore(t)
+	const target = "http://host/in/k3y"
+	q := definition("w")
+	q.URL = target
+	shown := mustSet(t, s, q).URL
+	if shown != "http://host/xxxxx" {
+		t.Errorf("got the URL %s, want a masked path", shown)
+	}
+	q.Secret, q.Replace, q.URL = "", true, shown
+	mustSet(t, s, q)
+	q.URL = "http://other/xxxxx"
+	_, err := s.Set(t.Context(), q)
+	wantCode(t, "moving a masked path to another host", err, protocol.CodeInvalidArgs)
+	if stored, err := s.get(t.Context(), "w"); err != nil || stored.URL != target {
+		t.Errorf("got %+v and the error %v, want the URL %s", stored, err, target)
+	}
+}
+
 func TestStore_ReplaceKeepsSecretAndRotateOverlaps(t *testing.T) {
 	s, _ := openStore(t)
 	q := definition("w")
