@@ -170,3 +170,7 @@ func TestQueuePage_FindsAndCancelsHungJob(t *testing.T) {
 func TestStates_ExplainEmptyMeshAndFailures(t *testing.T) {
 	browse(t, "states.mjs", startMesh(t).HTTP())
 }
+
+func TestDocs_WorkUnderContentSecurityPolicy(t *testing.T) {
+	browse(t, "docs.mjs", startMesh(t).HTTP())
+}

@@ -13,8 +13,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/nats-io/nats.go"
-	"github.com/swaggest/swgui"
-	"github.com/swaggest/swgui/v5emb"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -108,18 +106,6 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		readyz(w, r, readiness, g.isViewer(r))
 	})
 	addDocs(mux)
-}
-
-// addDocs serves Swagger UI. All of its URLs are relative, because a reverse proxy may add a path prefix.
-func addDocs(mux *http.ServeMux) {
-	mux.Handle("GET /docs/", v5emb.NewHandlerWithConfig(swgui.Config{
-		Title: "Waybill", BasePath: "./", InternalBasePath: "/docs/",
-		SettingsUI: map[string]string{"validatorUrl": "null", "url": `new URL("../openapi.json", location.href).href`},
-	}))
-	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Location", "docs/") // http.Redirect would make it absolute
-		w.WriteHeader(http.StatusTemporaryRedirect)
-	})
 }
 
 // addSpecification serves the OpenAPI document as JSON and YAML, in versions 3.1 and 3.0. Each form is

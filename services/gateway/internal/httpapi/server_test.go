@@ -192,10 +192,13 @@ func TestDocs_WorkUnderPathPrefix(t *testing.T) {
 		if err != nil || response.StatusCode != http.StatusOK {
 			t.Fatalf("%s: got status %d and error %v, want 200", address, response.StatusCode, err)
 		}
+		if policy := response.Header.Get("Content-Security-Policy"); strings.Contains(address, "/docs") && !strings.Contains(policy, "script-src 'self';") {
+			t.Errorf("%s: got the content security policy %q, want one that permits only the gateway's scripts", address, policy)
+		}
 		return string(body)
 	}
 	page, _ := url.Parse(proxy.URL + "/mesh/docs/")
-	links := regexp.MustCompile(`(?:href=|src=|new URL\()"([^"]+)"`).FindAllStringSubmatch(fetch(proxy.URL+"/mesh/docs"), -1)
+	links := regexp.MustCompile(`(?:href=|src=|new URL\()"([^"]+)"`).FindAllStringSubmatch(fetch(proxy.URL+"/mesh/docs")+fetch(page.String()+"start.js"), -1)
 	var last string
 	for _, link := range links {
 		target, _ := page.Parse(link[1])
