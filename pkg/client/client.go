@@ -139,7 +139,8 @@ func (c *Client) open(ctx context.Context, address string, o *options) (err erro
 		if explained := o.auth.ExplainWith(ctx, address, o.nats, err); explained != nil {
 			return explained
 		}
-		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): %s",
+			c.address, redact.Error(err, address), nodewatch.Advice(err, "check the address or start a mesh with `waybill up`"))
 	}
 	c.awaitAccountLimits(ctx)
 	c.clustered = c.nc.ConnectedClusterName() != ""

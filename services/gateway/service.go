@@ -206,6 +206,7 @@ func (s *Service) start(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		store.IsIsolated = s.o.IsIsolated
 		options.CheckSender, accounts = store.CheckNotRemoved, users.NewRevocations(store, s.log)
 		s.stop.Go("revocations", accounts.Run)
 	}

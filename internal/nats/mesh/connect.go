@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -80,18 +79,9 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 			return nil, explained
 		}
 		if !Sleep(retrying, nodewatch.Backoff(reconnectMax)(attempt)) {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (%s)", o.address(), redact.Error(err, o.URL), connectAdvice(err))
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (%s)", o.address(), redact.Error(err, o.URL), nodewatch.Advice(err, "check that it is running"))
 		}
 	}
-}
-
-// connectAdvice returns the remedy for a failed connection attempt.
-func connectAdvice(err error) string {
-	// The NATS client returns this untyped error if the server sends a ping before it answers the login.
-	if strings.Contains(err.Error(), "expected 'PONG', got 'PING'") {
-		return "it is running but has not answered the login; a node of a secured cluster does so only with a quorum, so check its log"
-	}
-	return "check that it is running"
 }
 
 func (o ConnectOptions) address() string {

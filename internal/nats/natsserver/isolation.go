@@ -27,7 +27,8 @@ const (
 //
 // The node cannot know whether a majority is running. If none is, operators need the node for diagnosis, and clients
 // for errors that name the cause. It therefore still accepts connections, and keeps each one for as long as the node
-// had been isolated when the client connected, up to maxConnectionAge.
+// had been isolated when the client connected, up to maxConnectionAge. A node with authentication admits no user
+// meanwhile, because it cannot learn of revocations.
 type isolationMonitor struct{ isIsolated atomic.Bool }
 
 // IsIsolated reports whether a cluster node has been cut off from the majority for more than a second.
@@ -92,7 +93,7 @@ func (m member) disconnectClients(isDue func(connectedAt time.Time) bool) {
 	}
 	for _, c := range clients.Conns {
 		// A client would take a disconnect during its login for a refusal of its certificate.
-		isInUse := c.NumSubs > 0 || c.InMsgs > 0
+		isInUse := c.NumSubs > 0 || c.InMsgs > 0 || m.login != nil && m.login.IsAdmitted(c.Cid)
 		if isInUse && !m.isOwn(c) && isDue(c.Start) {
 			_ = m.nats.DisconnectClientByID(c.Cid) // fails only if the client has disconnected
 		}

@@ -73,6 +73,7 @@ func (s *Server) admitUsers(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	store.IsIsolated = s.IsIsolated
 	// A secured cluster has never run without authentication (see identity), and the users that a new
 	// node finds are those of the other nodes.
 	if o.Cluster == nil {

@@ -27,6 +27,8 @@ import (
 const (
 	// lookupTimeout limits one lookup of a key, including the wait for Start.
 	lookupTimeout = 10 * time.Second
+	// isolatedRetryInterval is how often a lookup is repeated while the node is cut off from its cluster.
+	isolatedRetryInterval = 250 * time.Millisecond
 	// statusLifetime is how long a connection lasts that only reports the state of a key.
 	statusLifetime = 1500 * time.Millisecond
 	// systemToken selects the system account for a login with the process's own key. It is not secret.
@@ -109,6 +111,12 @@ func (a *Authenticator) OwnLogin() nats.Option { return nats.Nkey(a.ownPublic, a
 
 // OwnKey returns the public key of OwnLogin and SystemLogin.
 func (a *Authenticator) OwnKey() string { return a.ownPublic }
+
+// IsAdmitted reports whether the client with the given connection id has logged in as a user.
+func (a *Authenticator) IsAdmitted(id uint64) bool {
+	_, ok := a.sessions.Load(id)
+	return ok
+}
 
 // SystemLogin returns the option with which this process logs in to the NATS system account.
 func (a *Authenticator) SystemLogin() nats.Option {
@@ -235,7 +243,8 @@ func (a *Authenticator) refuse(c server.ClientAuthentication, key string, cause 
 	return false
 }
 
-// lookUp returns the user of a public key. It waits for Start if necessary.
+// lookUp returns the user of a public key. It waits for Start, and for the end of the node's isolation. A client
+// treats a slow login as a temporary failure, but may take a closed connection for a refusal of its certificate.
 func (a *Authenticator) lookUp(key string) (*wire.User, wire.Credential, error) {
 	ctx, cancel := context.WithTimeout(a.running, lookupTimeout)
 	defer cancel()
@@ -246,7 +255,12 @@ func (a *Authenticator) lookUp(key string) (*wire.User, wire.Credential, error) 
 	if ctx.Err() != nil {
 		return nil, wire.Credential{}, errNotOpen
 	}
-	return a.store.Authenticate(ctx, key)
+	for {
+		user, credential, err := a.store.Authenticate(ctx, key)
+		if !errors.Is(err, users.ErrIsolated) || !mesh.Sleep(ctx, isolatedRetryInterval) {
+			return user, credential, err
+		}
+	}
 }
 
 // isInvalid reports whether err is a definite result about a key, as opposed to a storage failure.

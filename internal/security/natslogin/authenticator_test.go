@@ -227,6 +227,18 @@ func TestLogin_StorageFailureClosesWithoutAuthorizationError(t *testing.T) {
 	}
 }
 
+func TestLogin_WaitsUntilNodeIsNoLongerIsolated(t *testing.T) {
+	t.Parallel()
+	f := start(t)
+	k := f.add(entry{})
+	f.change(k, entry{err: users.ErrIsolated, read: func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.entries[k.public] = entry{}
+	}})
+	f.mustConnect(k.login())
+}
+
 func TestStatusLogin_ConfirmsOnlyActualStateToKeyHolder(t *testing.T) {
 	t.Parallel()
 	f := start(t)

@@ -21,6 +21,8 @@ const (
 	// revisionPollInterval is how often Watch checks a replicated bucket for a missed change, and the
 	// timeout of one check.
 	revisionPollInterval = time.Second
+	// maxElection is how long Authenticate may read a replica after the leader's last reply. It covers a failover.
+	maxElection = 15 * time.Second
 )
 
 // leaderEntry is the latest message of a key. Its revision is 0 if there is none, and its value is
@@ -46,8 +48,8 @@ func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (
 }
 
 // CheckNotRemoved returns FORBIDDEN if the user that sent the request in ctx has been removed. A node
-// that is cut off from its cluster keeps such a user connected, and forwards its requests when the
-// partition heals. A user that has never been stored passes, because an external NATS server may have
+// that is cut off from its cluster keeps such a user connected for a few seconds, and forwards its requests
+// if the partition heals. A user that has never been stored passes, because an external NATS server may have
 // authenticated it.
 func (s *Store) CheckNotRemoved(ctx context.Context) error {
 	name := mesh.UserOf(ctx)
@@ -67,9 +69,24 @@ func (s *Store) CheckNotRemoved(ctx context.Context) error {
 func (s *Store) pollRevision(ctx context.Context, changed func()) {
 	for seen := uint64(0); mesh.Sleep(ctx, revisionPollInterval); {
 		e, err := s.latest(ctx, userKey+"*", revisionPollInterval)
+		if s.isIsolated() {
+			s.leaderSeen.Store(nil)
+		} else if err == nil {
+			s.leaderSeen.Store(new(time.Now()))
+		}
 		if err == nil && e.Revision != seen {
 			changed()
 		}
 		seen = e.Revision // 0 after an error
 	}
+}
+
+func (s *Store) isIsolated() bool { return s.IsIsolated != nil && s.IsIsolated() }
+
+// mayReadReplica reports whether a login may use a replica if the leader does not reply. The clients of a failed
+// node must be able to log in during the election. After an isolation or a longer silence, the replica may have
+// missed revocations.
+func (s *Store) mayReadReplica() bool {
+	seen := s.leaderSeen.Load()
+	return seen != nil && time.Since(*seen) < maxElection
 }

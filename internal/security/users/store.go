@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -46,6 +47,8 @@ var (
 	ErrUnknown = errors.New("the credentials are not known to this mesh")
 	ErrRevoked = errors.New("the credentials have been revoked")
 	ErrExpired = errors.New("the credentials have expired")
+	// ErrIsolated is no result about the credentials, which the other nodes may have revoked.
+	ErrIsolated = errors.New("this node cannot reach a quorum of its cluster")
 )
 
 // TokenPrefix starts every token that NewToken returns.
@@ -76,9 +79,15 @@ func newRecord(q *wire.UserAddRequest) *record {
 // Store reads and writes user records. It is safe for concurrent use. Its methods return
 // UNAVAILABLE if JetStream fails.
 type Store struct {
+	// IsIsolated, if not nil, reports whether the store's NATS server is cut off from the majority of its cluster.
+	// Set it before the store is used concurrently.
+	IsIsolated func() bool
+
 	bucket kvdoc.Bucket
 	js     jetstream.JetStream
 	nc     *nats.Conn
+	// leaderSeen is when the bucket's leader last replied to Open or Watch. It is nil after an isolation.
+	leaderSeen atomic.Pointer[time.Time]
 }
 
 // Open opens the bucket. It waits for JetStream and fails like layout.Open. log may be nil.
@@ -87,7 +96,9 @@ func Open(ctx context.Context, js jetstream.JetStream, log *slog.Logger) (*Store
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, js: js, nc: js.Conn()}, nil
+	s := &Store{bucket: kvdoc.Bucket{KV: kv, Unavailable: unavailable}, js: js, nc: js.Conn()}
+	s.leaderSeen.Store(new(time.Now()))
+	return s, nil
 }
 
 // Get returns a user, or NOT_FOUND.
@@ -144,12 +155,17 @@ func (s *Store) List(ctx context.Context) ([]wire.User, error) {
 
 // Authenticate returns the user and the credential for a public nkey or a token hash. The caller
 // must have verified that the client holds the secret. It returns ErrUnknown, ErrRevoked or
-// ErrExpired if the credential is not valid.
+// ErrExpired if the credential is not valid, and ErrIsolated on a node that is cut off from its cluster.
 func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.Credential, error) {
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, wire.Credential{}, ErrUnknown
 	}
-	ctx = jswait.AllowStale(ctx) // the clients of a failed node must be able to log in during the election
+	if s.isIsolated() { // such a node can consider itself the leader for several more seconds
+		return nil, wire.Credential{}, ErrIsolated
+	}
+	if s.mayReadReplica() {
+		ctx = jswait.AllowStale(ctx)
+	}
 	entry, err := s.bucket.KV.Get(ctx, ownerKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, wire.Credential{}, ErrUnknown

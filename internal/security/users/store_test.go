@@ -120,3 +120,14 @@ func TestSender_ChecksExistenceAndRole(t *testing.T) {
 		wantCode(t, c.user+" as "+string(c.role), err, c.want)
 	}
 }
+
+func TestAuthenticate_NeedsRecentContactWithCluster(t *testing.T) {
+	s := newStore(t)
+	s.IsIsolated = func() bool { return true }
+	wantLogin(t, s, "first", users.ErrIsolated)
+	for silence, want := range map[time.Duration]bool{9 * time.Second: true, 15 * time.Second: false} {
+		if got := users.MayReadReplicaAfter(silence); got != want {
+			t.Errorf("use of a replica %v after the leader's last reply: got %t, want %t", silence, got, want)
+		}
+	}
+}

@@ -204,10 +204,20 @@ func TestSecuredCluster_UsersApplyToAllNodes(t *testing.T) {
 	c.awaitLogin(n1, "bob.nk")
 	c.checkPublishes(n1)
 	c.removeUser(n1, "alice")
-	c.Heal()
-	harness.Await(t, "the disconnection of a user that was removed during a partition", alice.IsClosed)
-	// The return of n3 causes elections, during which a login may read its outdated replica.
-	harness.Await(t, "a healthy cluster", func() bool { return c.admin(n3, "cluster", "status").Code == 0 })
+	harness.Await(t, "the disconnection of a user from an isolated node", alice.IsClosed)
+	var logins sync.WaitGroup
+	for _, command := range []string{"cluster status", "pub queue e/r hello"} {
+		logins.Go(func() {
+			if r := c.admin(n3, strings.Fields(command)...); !strings.Contains(r.Stderr, "UNAVAILABLE") || !strings.Contains(r.Stderr, "only with a quorum") {
+				t.Errorf("%s on an isolated node: got %+v, want UNAVAILABLE because of the quorum", command, r)
+			}
+		})
+	}
+	logins.Wait()
+	if got := c.post(n3, "/console/session", "{}"); !strings.Contains(got, "quorum") {
+		t.Errorf("console login on an isolated node: got %s, want a refusal because of the quorum", got)
+	}
+	c.Heal() // the return of n3 causes elections, during which it must not use its outdated replica
 	c.checkLoginRefused(n3, "alice.nk")
 
 	// A wiped node neither removes the users nor applies its users file again.

@@ -150,6 +150,8 @@ func (g *guard) authenticate(ctx context.Context, token string) (*users.Grant, e
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the bearer token has expired: an admin can issue a new one with `waybill user rotate`")
 	case errors.Is(err, users.ErrRevoked):
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the bearer token has been revoked: its user was removed or has new credentials")
+	case errors.Is(err, users.ErrIsolated):
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to verify the bearer token because %v: send the request to another node, or start the offline nodes", err)
 	case !errors.Is(ctx.Err(), context.Canceled): // a client that disconnects cannot flood the log
 		g.log.Warn("failed to verify a bearer token", "error", err)
 	}

@@ -101,7 +101,7 @@ func closeWhenLeaving(leaving *atomic.Bool, next http.Handler) http.Handler {
 }
 
 // refuseWritesWhenIsolated ends every connection after its response while the node is isolated, so that a load balancer
-// can choose another node. Reads remain possible for diagnosis.
+// can choose another node. Without authentication, reads remain possible for diagnosis.
 func refuseWritesWhenIsolated(isIsolated func() bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isIsolated() {
