@@ -181,7 +181,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	})
 	s.workers = workers.New(workers.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
-		Applications: s.declared,
+		Applications: s.declared, Gate: s.gate,
 	})
 	s.declared.Config, s.declared.Workers, s.declared.Gate = s.config, s.workers, s.gate
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked, ObserversOf: s.workers.ObserversOf}

@@ -15,12 +15,13 @@ const olderDataRemedy = "there is no upgrade path, so drain the mesh with Waybil
 
 // The features of level 7.
 const (
-	SignalQueues     Feature = "signal-queues"
-	HeldEndings      Feature = "held-endings"
-	LateFollowUps    Feature = "late-follow-ups"
-	OrderedInput     Feature = "ordered-input"
-	KeptDeclarations Feature = "kept-declarations"
-	UniqueSuccessors Feature = "unique-successors"
+	SignalQueues        Feature = "signal-queues"
+	HeldEndings         Feature = "held-endings"
+	LateFollowUps       Feature = "late-follow-ups"
+	OrderedInput        Feature = "ordered-input"
+	KeptDeclarations    Feature = "kept-declarations"
+	UniqueSuccessors    Feature = "unique-successors"
+	StoredAnnouncements Feature = "stored-announcements"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -31,4 +32,5 @@ var features = []Requirement{
 	{OrderedInput, 7, "A close does not overtake the input of its run"},
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
+	{StoredAnnouncements, 7, "A change event that a registry fails to publish is published later"},
 }

@@ -77,6 +77,10 @@ func (m *Mesh) recordsAfter(t *testing.T, n int) map[string]uint64 {
 	if err != nil {
 		t.Fatal(err)
 	}
+	harness.Await(t, "the change event for the worker's departure", func() bool {
+		info, err := s.Info(t.Context(), jetstream.WithSubjectFilter("$KV."+layout.RegistryBucket+".announced.>"))
+		return err == nil && len(info.State.Subjects) == 0
+	})
 	info, err := s.Info(t.Context(), jetstream.WithSubjectFilter(">"))
 	if err != nil {
 		t.Fatal(err)

@@ -98,7 +98,7 @@ func TestPresence_ExpiresAfterTimeoutAndGrace(t *testing.T) {
 }
 
 func TestFeed_ReportsOnlyChanges(t *testing.T) {
-	f := &feed{events: make(chan event, 8)}
+	f := &feed{changes: make(chan change, 8)}
 	serving := func(ids ...string) *workerDoc {
 		doc := record("w", 1)
 		for _, id := range ids {
@@ -111,8 +111,11 @@ func TestFeed_ReportsOnlyChanges(t *testing.T) {
 	f.workerChanged(serving("a"), serving("b"))
 	f.workerChanged(serving(), removed("w", 2))
 	var got []any
-	for len(f.events) > 0 {
-		got = append(got, (<-f.events).body)
+	for len(f.changes) > 0 {
+		c := <-f.changes
+		for _, e := range eventsBetween(&c.before, &c.now) {
+			got = append(got, e.body)
+		}
 	}
 	w, a, b := wire.WorkerName{Name: "w", Namespace: protocol.DefaultNamespace}, []clientwire.FunctionSpec{{ID: "a"}}, []clientwire.FunctionSpec{{ID: "b"}}
 	registrytest.Equal(t, "events", got, []any{

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -37,6 +38,7 @@ type Options struct {
 	Shards *fanout.Client
 	Config *meshconfig.Manager
 	Users  *users.Store
+	Gate   *format.Gate
 	Logger *slog.Logger
 	// Applications applies the workers' declarations.
 	Applications Applications
@@ -77,7 +79,10 @@ func New(o Options) *Directory {
 		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
 		cache: newWorkerCache(), cursor: o.Bucket.NewCursor(workerKey + ">"), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
-		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
+	}
+	d.feed = &feed{
+		nc: o.Conn, store: d.store, cache: d.cache, gate: o.Gate, log: o.Logger, turnTimeout: turnTimeout,
+		changes: make(chan change, maxPendingChanges), auditDue: make(chan struct{}, 1),
 	}
 	d.applications, d.cache.applications = o.Applications, o.Applications
 	d.relay = liveness.NewRelay(o.Conn, d.handleKeepalive)
@@ -106,6 +111,7 @@ func (d *Directory) Start(ctx context.Context) <-chan struct{} {
 	d.wg.Go(func() { d.relay.Run(ctx) })
 	d.wg.Go(func() { d.expire(ctx) })
 	d.wg.Go(func() { d.feed.run(ctx) })
+	d.wg.Go(func() { d.feed.runAudits(ctx) })
 	return read
 }
 

@@ -3,12 +3,16 @@ package workers
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -16,21 +20,63 @@ import (
 )
 
 const (
-	// maxPendingEvents limits the events queued for publishing. Further events are dropped, which
-	// is acceptable because an event only signals that state has changed.
-	maxPendingEvents = 1024
-	// An event is retried every feedRetryInterval, for up to feedTimeout, while no router is
-	// available.
+	// maxPendingChanges limits the changes that wait to be published. The next audit finds further ones.
+	maxPendingChanges = 1024
+	// A change is retried every feedRetryInterval, for up to feedTimeout, while no router is available.
 	feedTimeout       = 30 * time.Second
 	feedRetryInterval = 250 * time.Millisecond
+	// turnTimeout is how long a change waits for another registry to publish the worker's previous change.
+	turnTimeout      = 5 * time.Second
+	turnPollInterval = 50 * time.Millisecond
 )
 
 // feed publishes to the two change feeds: built-in topics that announce when workers join or leave,
 // and when their functions change.
+//
+// After it has published a change, it stores the worker's announced state. An audit compares these
+// states with the workers' records, and publishes what a registry has failed to publish.
 type feed struct {
-	nc     *nats.Conn
-	log    *slog.Logger
-	events chan event // waiting to be published
+	nc          *nats.Conn
+	store       *store
+	cache       *workerCache
+	gate        *format.Gate
+	log         *slog.Logger
+	turnTimeout time.Duration
+
+	changes  chan change   // waiting to be published
+	auditDue chan struct{} // holds a token if an audit has been requested
+}
+
+// feedState is what the change feeds report about a worker. The zero value describes a worker that
+// is not registered, and is never stored.
+type feedState struct {
+	kvdoc.Header
+	Worker    wire.WorkerName           `json:"worker"`
+	Functions []clientwire.FunctionSpec `json:"functions,omitempty"`
+	// Revision is the KV revision of the worker's record.
+	Revision uint64 `json:"revision"`
+}
+
+// feedStateOf returns the state of a record, which may be nil.
+func feedStateOf(doc *workerDoc) feedState {
+	if doc == nil || doc.Removed {
+		return feedState{}
+	}
+	s := feedState{Worker: wire.WorkerName{Name: doc.Name, Namespace: spec.Namespace(&doc.Worker)}, Revision: doc.KVRevision}
+	for _, f := range doc.Functions {
+		s.Functions = append(s.Functions, f.FunctionSpec)
+	}
+	return s
+}
+
+func (s *feedState) isRegistered() bool { return s.Revision > 0 }
+
+// change is a change of a worker's state.
+type change struct {
+	worker      string
+	before, now feedState
+	revision    uint64 // of the record that made the change
+	queuedAt    time.Time
 }
 
 // event is a message for the subscribers of a change feed.
@@ -39,72 +85,173 @@ type event struct {
 	body  any
 }
 
-// workerChanged queues the events for a change of a worker's record. For a new worker, before is
-// nil.
-func (f *feed) workerChanged(before, now *workerDoc) {
-	if before == nil || before.Removed {
-		before = &workerDoc{Removed: true}
+// eventsBetween returns the events that report the difference between two states of a worker.
+func eventsBetween(before, now *feedState) (events []event) {
+	name, verb := now.Worker, wire.WorkerJoined
+	if !now.isRegistered() {
+		name, verb = before.Worker, wire.WorkerLeft
 	}
-	name := wire.WorkerName{Name: now.Name, Namespace: spec.Namespace(&now.Worker)}
-	if before.Removed != now.Removed {
-		change := wire.WorkerJoined
-		if now.Removed {
-			change = wire.WorkerLeft
-		}
-		f.queueEvent(event{wire.TopicWorkersChanged, wire.WorkersEvent{Change: change, Worker: name}})
+	if before.isRegistered() != now.isRegistered() {
+		events = append(events, event{wire.TopicWorkersChanged, wire.WorkersEvent{Change: verb, Worker: name}})
 	}
 	e := wire.FunctionsEvent{Worker: name, Added: functionDiff(now.Functions, before.Functions), Removed: functionDiff(before.Functions, now.Functions)}
 	if len(e.Added)+len(e.Removed) > 0 {
-		f.queueEvent(event{wire.TopicFunctionsChanged, e})
+		events = append(events, event{wire.TopicFunctionsChanged, e})
 	}
+	return events
 }
 
+func differ(a, b *feedState) bool { return len(eventsBetween(a, b)) > 0 }
+
 // functionDiff returns the functions that are in all but not in others.
-func functionDiff(all, others []clientwire.ServedFunction) []clientwire.FunctionSpec {
+func functionDiff(all, others []clientwire.FunctionSpec) (found []clientwire.FunctionSpec) {
 	has := make(map[clientwire.FunctionSpec]bool, len(others))
 	for _, f := range others {
-		has[f.FunctionSpec] = true
+		has[f] = true
 	}
-	var found []clientwire.FunctionSpec
 	for _, f := range all {
-		if !has[f.FunctionSpec] {
-			found = append(found, f.FunctionSpec)
+		if !has[f] {
+			found = append(found, f)
 		}
 	}
 	return found
 }
 
-func (f *feed) queueEvent(e event) {
+// storesStates reports whether every registry stores the states that it has announced.
+func (f *feed) storesStates() bool { return f.gate.Require(format.StoredAnnouncements) == nil }
+
+// workerChanged queues a change of a worker's record. For a new worker, before is nil.
+func (f *feed) workerChanged(before, now *workerDoc) {
+	c := change{worker: now.ID, before: feedStateOf(before), now: feedStateOf(now), revision: now.KVRevision, queuedAt: time.Now()}
+	if !differ(&c.before, &c.now) {
+		return
+	}
 	select {
-	case f.events <- e:
+	case f.changes <- c:
 	default:
-		f.log.Warn("dropped change event because the event queue is full", "topic", e.topic)
+		f.log.Warn("failed to queue change event because the event queue is full", "worker", c.worker)
 	}
 }
 
-// run publishes the queued events in order until ctx ends.
+// run publishes the queued changes in order until ctx ends.
 func (f *feed) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case e := <-f.events:
-			if err := f.publishEvent(ctx, e); err != nil && ctx.Err() == nil {
-				f.log.Warn("failed to publish change event", "topic", e.topic, "error", err)
+		case c := <-f.changes:
+			if err := f.announce(ctx, &c); err != nil && ctx.Err() == nil {
+				f.log.Warn("failed to publish change event", "worker", c.worker, "error", err)
 			}
 		}
 	}
 }
 
-// publishEvent publishes an event, which is stored only if the feed's topic has subscribers. The
-// publish is not traced, because it does not belong to a user request.
-func (f *feed) publishEvent(ctx context.Context, e event) error {
-	ctx, cancel := context.WithTimeout(tracing.MarkUnsampled(ctx), feedTimeout)
+// announce publishes the events of a change, and then stores the announced state.
+func (f *feed) announce(ctx context.Context, c *change) error {
+	ctx, cancel := context.WithTimeout(ctx, feedTimeout)
 	defer cancel()
+	if !f.storesStates() {
+		return f.publish(ctx, eventsBetween(&c.before, &c.now))
+	}
+	announced, revision, err := f.awaitTurn(ctx, c)
+	if err != nil || announced.Revision >= c.revision { // the announcement of a later change has included this one
+		return err
+	}
+	if err := f.publish(ctx, eventsBetween(&announced, &c.now)); err != nil {
+		return err
+	}
+	return f.store.putAnnounced(ctx, c.worker, &c.now, revision)
+}
+
+// awaitTurn returns a worker's announced state and its KV revision, once it is the state before c or a later one.
+// After the turn timeout, it returns any state.
+func (f *feed) awaitTurn(ctx context.Context, c *change) (announced feedState, revision uint64, err error) {
 	for {
-		_, err := mesh.Request[protocol.PublishAck](ctx, f.nc, clientwire.PublishTopicSubject(e.topic), e.body)
-		if protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Sleep(ctx, feedRetryInterval) {
+		announced, revision, err = f.store.announced(ctx, c.worker)
+		if err != nil || announced.Revision >= c.revision || !differ(&announced, &c.before) ||
+			time.Since(c.queuedAt) >= f.turnTimeout || !mesh.Sleep(ctx, turnPollInterval) {
+			return announced, revision, err
+		}
+	}
+}
+
+// publish publishes events, each of which is stored only if its topic has subscribers. The
+// publishes are not traced, because they do not belong to a user request.
+func (f *feed) publish(ctx context.Context, events []event) error {
+	ctx = tracing.MarkUnsampled(ctx)
+	for len(events) > 0 {
+		_, err := mesh.Request[protocol.PublishAck](ctx, f.nc, clientwire.PublishTopicSubject(events[0].topic), events[0].body)
+		if err == nil {
+			events = events[1:]
+		} else if protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Sleep(ctx, feedRetryInterval) {
 			return err
 		}
 	}
+	return nil
+}
+
+// runAudits performs the requested audits until ctx ends.
+func (f *feed) runAudits(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.auditDue:
+		}
+		if !f.storesStates() {
+			continue
+		}
+		if err := f.audit(ctx); err != nil && ctx.Err() == nil {
+			f.log.Warn("failed to check for unpublished change events", "error", err)
+		}
+	}
+}
+
+// audit queues a change for each worker whose announced state differs from its record.
+func (f *feed) audit(ctx context.Context) error {
+	suspects, err := f.findSuspects(ctx)
+	if err != nil || len(suspects) == 0 || !mesh.Sleep(ctx, f.turnTimeout) { // the registries publish recent changes themselves
+		return err
+	}
+	for id, revision := range suspects {
+		announced, _, err := f.store.announced(ctx, id)
+		if err != nil {
+			return err
+		}
+		doc, err := f.store.worker(ctx, id)
+		if err != nil {
+			return err
+		}
+		now := feedStateOf(doc)
+		if now.Revision != revision || !differ(&announced, &now) {
+			continue
+		}
+		select {
+		case f.changes <- change{worker: id, before: announced, now: now, revision: max(now.Revision, announced.Revision+1)}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// findSuspects returns the workers whose announced state differs from the cache, each with the revision of its
+// record, or 0 if it has left.
+func (f *feed) findSuspects(ctx context.Context) (map[string]uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, feedTimeout)
+	defer cancel()
+	suspects := f.cache.revisions()
+	_, err := kvdoc.List(ctx, f.store.bucket.Bucket, announcedKey+">", func(entry jetstream.KeyValueEntry) (struct{}, error) {
+		var announced feedState
+		err := kvdoc.Unmarshal(entry.Value(), &announced)
+		id := strings.TrimPrefix(entry.Key(), announcedKey)
+		if now := feedStateOf(f.cache.worker(id)); differ(&announced, &now) {
+			suspects[id] = now.Revision
+		} else {
+			delete(suspects, id)
+		}
+		return struct{}{}, err
+	})
+	return suspects, err
 }

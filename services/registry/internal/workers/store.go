@@ -20,6 +20,7 @@ const (
 	workerKey      = "worker."       // followed by the worker's id
 	policyKey      = "policy."       // followed by <execution>.<route>
 	routePolicyKey = "policy-route." // followed by a route; holds its options for all executions
+	announcedKey   = "announced."    // followed by the worker's id
 
 	// These prefixes are followed by a topic queue's name in base64, because the name contains
 	// characters that are invalid in keys.
@@ -130,6 +131,23 @@ func (s *store) put(ctx context.Context, d *workerDoc) error {
 	}
 	if err == nil {
 		d.KVRevision = revision
+	}
+	return err
+}
+
+// announced reads the state of a worker that the change feeds have announced. The revision is 0 if there is none.
+func (s *store) announced(ctx context.Context, id string) (state feedState, revision uint64, err error) {
+	revision, err = s.bucket.Get(ctx, announcedKey+id, &state)
+	return state, revision, err
+}
+
+// putAnnounced replaces a worker's announced state if the record is still at the given revision. A worker
+// that has left has no record.
+func (s *store) putAnnounced(ctx context.Context, id string, state *feedState, revision uint64) (err error) {
+	if state.isRegistered() {
+		_, err = s.bucket.Put(ctx, announcedKey+id, state, revision)
+	} else if revision > 0 {
+		err = s.bucket.PurgeThrough(ctx, announcedKey+id, revision)
 	}
 	return err
 }

@@ -30,6 +30,7 @@ func (d *Directory) watch(ctx context.Context, first func()) {
 			}
 			d.cache.pruneTombstones(started)
 			d.watching.Store(true)
+			mesh.Notify(d.feed.auditDue)
 			first()
 		},
 		OnError: func(err error) {
