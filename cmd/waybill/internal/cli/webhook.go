@@ -97,7 +97,7 @@ func webhookSource(w *wire.Webhook) string {
 	if w.ObserverID != "" {
 		return w.Topic + "::observer:" + w.ObserverID
 	}
-	return w.Topic + "::@" + cmp.Or(w.Group, "webhook:"+w.Name)
+	return w.Topic + "::@" + cmp.Or(w.Group, wire.WebhookPrefix+w.Name)
 }
 
 type webhookLsCmd struct{ watchFlags }

@@ -255,7 +255,8 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 		r.Header.Set(HeaderPrefix+name, value)
 	}
 	for _, name := range PassthroughHeaders {
-		if value := cmp.Or(m.headers[name], r.Header.Get(HeaderPrefix+name)); value != "" { // in any case
+		// Header.Get ignores case, so it also finds a message header that is spelled differently.
+		if value := cmp.Or(m.headers[name], r.Header.Get(HeaderPrefix+name)); value != "" {
 			r.Header.Del(HeaderPrefix + name)
 			r.Header.Set(name, value)
 		}

@@ -194,7 +194,10 @@ class Scope:
         return result
 
     async def outlast_cancellation(self, waiter: Waiter) -> None:
-        """Wait for the work of a stage whose message was cancelled. Its reply lets the run's `on_end` job start."""
+        """Wait for the background work of a cancelled stage.
+
+        The worker's reply lets the run's `on_end` job start, so it must not precede the end of that work.
+        """
         while self._background and self.delivery.cancel_reason == "cancelled" and self._background.unfinished():
             await waiter.sleep(_MAX_PAUSE / 50)
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -134,8 +133,11 @@ func (in *Inspector) exists(name string) bool {
 // Listeners have no such options.
 func (in *Inspector) withPolicy(info wire.QueueInfo) wire.QueueInfo {
 	if name, _ := scope.ParseSubscriber(info.Queue); name.Kind != scope.KindListener {
-		_, group, _ := strings.Cut(info.Queue, "::@") // a webhook's subscription has the name of its group, and its own defaults
-		info.Effective = new(in.effectivePolicy(&wire.Subscription{Queue: info.Queue, Name: group}))
+		sub := wire.Subscription{Queue: info.Queue}
+		if name.Kind == scope.KindGroup {
+			sub.Name = name.Member // a webhook has its own defaults, and the name of its default group identifies it
+		}
+		info.Effective = new(in.effectivePolicy(&sub))
 	}
 	return info
 }
