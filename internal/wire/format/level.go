@@ -15,13 +15,14 @@ const olderDataRemedy = "there is no upgrade path, so drain the mesh with Waybil
 
 // The features of level 7.
 const (
-	SignalQueues     Feature = "signal-queues"
-	HeldEndings      Feature = "held-endings"
-	LateFollowUps    Feature = "late-follow-ups"
-	OrderedInput     Feature = "ordered-input"
-	KeptDeclarations Feature = "kept-declarations"
-	UniqueSuccessors Feature = "unique-successors"
-	KeptMessages     Feature = "kept-messages"
+	SignalQueues        Feature = "signal-queues"
+	HeldEndings         Feature = "held-endings"
+	LateFollowUps       Feature = "late-follow-ups"
+	OrderedInput        Feature = "ordered-input"
+	KeptDeclarations    Feature = "kept-declarations"
+	UniqueSuccessors    Feature = "unique-successors"
+	KeptMessages        Feature = "kept-messages"
+	StoredAnnouncements Feature = "stored-announcements"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -33,4 +34,5 @@ var features = []Requirement{
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
 	{KeptMessages, 7, "A run's messages are written again if their remote broker loses them"},
+	{StoredAnnouncements, 7, "A change event that a registry fails to publish is published later"},
 }
