@@ -90,6 +90,7 @@ type BrokerInfo struct {
 	Kind     string      `json:"kind"`
 	State    BrokerState `json:"state"`
 	Address  string      `json:"address,omitempty"`  // location without credentials
+	Version  string      `json:"version,omitempty"`  // the server's release; empty if unknown
 	Replaced bool        `json:"replaced,omitempty"` // no longer in the configuration; retired once empty
 	Routes   []string    `json:"routes,omitempty"`   // name patterns routed to the broker; "**" for the default broker
 	// UnavailableReason explains why the broker cannot be used. Since is the start of the outage.
@@ -113,7 +114,7 @@ type BrokerInfo struct {
 	UnreconciledQueues int   `json:"unreconciled_queues,omitempty"`
 	Missing            int64 `json:"missing,omitempty"`
 	// Warnings describe broker settings, changed while the mesh was running, that can lose, delay
-	// or block messages. Each includes a remedy.
+	// or block messages, and an untested Version. Each includes a remedy.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -51,6 +51,7 @@ func mergeBroker(all []wire.BrokerInfo, one *wire.BrokerInfo) []wire.BrokerInfo 
 	if one.UnavailableReason != "" && (sum.UnavailableReason == "" || one.Since.Before(sum.Since)) {
 		sum.UnavailableReason, sum.Since = one.UnavailableReason, one.Since
 	}
+	sum.Version = cmp.Or(sum.Version, one.Version)
 	sum.Counted = sum.Counted && one.Counted
 	sum.Queues += one.Queues
 	sum.Ready += one.Ready

@@ -13,7 +13,7 @@ import (
 )
 
 type brokerCmd struct {
-	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state and message counts."`
+	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their server version, state and message counts."`
 	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker."`
 	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a broker that has been drained and is empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
@@ -31,14 +31,14 @@ func (*brokerLsCmd) list(a *app) error {
 		return err
 	}
 	return a.show(all, func() {
-		g := newGrid("BROKER", "KIND", "STATE", "READY", "DELAYED", "IN FLIGHT", "DEAD", "ROUTES", "UNAVAILABLE", "ADDRESS")
+		g := newGrid("BROKER", "KIND", "VERSION", "STATE", "READY", "DELAYED", "IN FLIGHT", "DEAD", "ROUTES", "UNAVAILABLE", "ADDRESS")
 		for i := range all {
 			b := &all[i]
 			ready, delayed, inFlight, dead := any("-"), any("-"), any("-"), any("-")
 			if b.Counted {
 				ready, delayed, inFlight, dead = b.Ready, b.Delayed, b.InFlight, b.Dead
 			}
-			g.row(b.Name, b.Kind, stateOf(b), ready, delayed, inFlight, dead, orDash(abbreviateList(b.Routes)), unavailableSince(b), orDash(b.Address))
+			g.row(b.Name, b.Kind, orDash(b.Version), stateOf(b), ready, delayed, inFlight, dead, orDash(abbreviateList(b.Routes)), unavailableSince(b), orDash(b.Address))
 		}
 		g.write(a.stdout)
 		for i := range all {

@@ -73,8 +73,9 @@ func (p *Placement) Describe(b wire.PlacedBroker) wire.BrokerInfo {
 		if r.ID != b.ID {
 			continue
 		}
-		info.Warnings = r.Health().Warnings
-		if err := r.Health().PublishErr; err != nil {
+		health := r.Health()
+		info.Version, info.Warnings = health.Version, health.Warnings
+		if err := health.PublishErr; err != nil {
 			info.UnavailableReason = protocol.AsError(err).Message
 		}
 		if since := r.unavailableSince.Load(); since > 0 && info.UnavailableReason != "" {

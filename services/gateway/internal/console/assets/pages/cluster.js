@@ -35,7 +35,7 @@ function brokers({ brokers: all }) {
       rows: all,
       key: (b) => b.id,
       columns: [
-        { name: 'Broker', style: 'name', cell: (b) => [h('strong', b.name), h('small', b.address ? `${b.kind} at ${b.address}` : 'Stored in the mesh')] },
+        { name: 'Broker', style: 'name', cell: (b) => [h('strong', b.name), h('small', b.address ? [b.kind, b.version, 'at', b.address].filter(Boolean).join(' ') : 'Stored in the mesh')] },
         { name: 'State', cell: (b) => stateBadge(b.unavailable_reason ? 'unavailable' : b.state) },
         { name: 'Routes', cell: (b) => b.routes?.map((route) => h('div', route === '**' ? 'Default' : h('code', route))) },
         counted('Queues', 'queues'), counted('Ready', 'ready'), counted('In flight', 'in_flight'), counted('Delayed', 'delayed'), counted('Dead', 'dead', 'bad'),
