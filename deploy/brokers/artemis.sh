@@ -1,13 +1,18 @@
 #!/usr/bin/env bash
-# Runs Apache ActiveMQ Artemis locally without Docker, on dedicated loopback ports, using artemis/broker.xml.
+# Runs Apache Artemis locally without Docker, on dedicated loopback ports, using artemis/broker.xml.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-script_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 stomp=${STOMP_PORT:-25695}
 plain=${STOMP_PLAIN_PORT:-25696}
 http=${HTTP_PORT:-25697}
 core=${CORE_PORT:-25698}
-version=2.44.0
+archived=2.44.0 # the release whose complete distribution is downloaded
+release=${WAYBILL_ARTEMIS:-2.58}
+case $release in
+2.58) version=2.58.0 ;;
+2.44) version=2.44.0 ;;
+*) fail "WAYBILL_ARTEMIS is \"$release\"; set it to 2.44 or 2.58" ;;
+esac
 server=$cache/waybill-tests/artemis-$version
 user=waybill:waybill
 template=$server/instance # copied to create each broker instance
@@ -15,7 +20,8 @@ template=$server/instance # copied to create each broker instance
 settings() {
 	echo "STOMP_PORT, STOMP_PLAIN_PORT, HTTP_PORT and CORE_PORT set the ports ($stomp $plain $http $core).
 HEAP limits the Java heap (${HEAP:-256M}). JAVA_OPTIONS sets other JVM options.
-BROKER_CONFIG adds broker properties on top of broker.xml."
+BROKER_CONFIG adds broker properties on top of broker.xml.
+WAYBILL_ARTEMIS selects the release, 2.44 or 2.58 ($release)."
 }
 extra_usage() { echo "  ctl ...   run the artemis CLI against this server, for example: ctl queue stat"; }
 extra_command() {
@@ -29,14 +35,23 @@ install_server() {
 }
 
 download() {
-	{ command -v java && command -v mvn && command -v tar; } >/dev/null || apt_install default-jre-headless maven
 	local staging=$server.new
 	rm -rf "$staging"
 	mkdir -p "$staging"
-	mvn -B -q -Dstyle.color=never dependency:copy "-Dartifact=org.apache.activemq:apache-artemis:$version:tar.gz:bin" "-DoutputDirectory=$staging" >&2
-	tar -xzf "$staging/apache-artemis-$version-bin.tar.gz" -C "$staging"
-	mv "$staging/apache-artemis-$version" "$server"
+	maven dependency:copy "-Dartifact=org.apache.activemq:apache-artemis:$archived:tar.gz:bin" "-DoutputDirectory=$staging"
+	tar -xzf "$staging/apache-artemis-$archived-bin.tar.gz" -C "$staging"
+	[ "$version" = "$archived" ] || replace_broker "$staging/apache-artemis-$archived"
+	mv "$staging/apache-artemis-$archived" "$server"
 	rm -rf "$staging"
+}
+
+# replace_broker replaces the broker in a distribution with the modules of the selected release. The launcher, the
+# logging libraries and the web server with its console remain.
+replace_broker() {
+	find "$1/lib" -type f ! -name 'artemis-web-*' ! -name 'jetty-*' ! -name 'jakarta.security.*' ! -name 'log4j-*' \
+		! -name 'guava-*' ! -name 'failureaccess-*' -delete
+	maven -f "$script_dir/artemis/pom.xml" "-Dartemis.version=$version" dependency:copy-dependencies -DincludeScope=runtime "-DoutputDirectory=$1/lib"
+	mv "$1/lib/artemis-boot-$version.jar" "$1/lib/artemis-boot.jar"
 }
 
 serve() {

@@ -9,6 +9,7 @@
 set -euo pipefail
 
 broker=$(basename "$0" .sh)
+script_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}
 # dir holds the server's configuration, logs and data.
 dir=${BROKER_DIR:-$cache/waybill-brokers/$broker}
@@ -63,6 +64,12 @@ apt_install() {
 	export DEBIAN_FRONTEND=noninteractive
 	apt-get update -qq
 	RUNLEVEL=1 apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+}
+
+# maven runs Maven with the given arguments, and installs it and Java first if they are missing.
+maven() {
+	{ command -v java && command -v mvn; } >/dev/null || apt_install default-jre-headless maven
+	mvn -B -q -Dstyle.color=never -s "$script_dir/settings.xml" "$@" >&2
 }
 
 start() {

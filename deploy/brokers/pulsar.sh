@@ -2,27 +2,37 @@
 # Runs Apache Pulsar standalone locally without Docker, on dedicated loopback ports, using pulsar/standalone.conf.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-script_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 binary=${PULSAR_PORT:-25700}
 http=${HTTP_PORT:-25701}
 bookie=${BOOKIE_PORT:-25702}
-version=4.2.4
+major=${WAYBILL_PULSAR:-5}
+case $major in
+5) version=5.0.1 ;;
+4) version=4.2.4 ;;
+*) fail "WAYBILL_PULSAR is \"$major\"; set it to 4 or 5" ;;
+esac
 libraries=$cache/waybill-tests/pulsar-$version
 
 settings() {
 	echo "PULSAR_PORT, HTTP_PORT and BOOKIE_PORT set the ports ($binary $http $bookie).
 HEAP and DIRECT limit heap and direct memory (${HEAP:-512m}, ${DIRECT:-384m}).
-JAVA_OPTIONS sets other JVM options. BROKER_CONFIG adds lines to standalone.conf."
+JAVA_OPTIONS sets other JVM options. BROKER_CONFIG adds lines to standalone.conf.
+WAYBILL_PULSAR selects the major version, 4 or 5 ($major)."
 }
 
-# install_server downloads the broker's JAR files into one directory.
 install_server() {
-	[ ! -d "$libraries" ] || return 0
-	{ command -v java && command -v mvn; } >/dev/null || apt_install default-jre-headless maven
+	[ -d "$libraries" ] || download
+	if [ "$major" = 5 ] && [[ $(java --version) =~ \ ([0-9]+) ]] && ((BASH_REMATCH[1] < 21)); then
+		fail "Pulsar 5 needs Java 21 or later; put Java 25 in PATH, or set WAYBILL_PULSAR to 4"
+	fi
+}
+
+# download puts the broker's JAR files into one directory.
+download() {
 	local staging=$libraries.new
 	rm -rf "$staging"
-	mvn -B -q -Dstyle.color=never -s "$script_dir/pulsar/settings.xml" -f "$script_dir/pulsar/pom.xml" dependency:copy-dependencies \
-		-DincludeScope=runtime "-DoutputDirectory=$staging" >&2
+	maven -f "$script_dir/pulsar/pom.xml" "-Ppulsar-$major" "-Dpulsar.version=$version" dependency:copy-dependencies \
+		-DincludeScope=runtime "-DoutputDirectory=$staging"
 	mv "$staging" "$libraries"
 }
 

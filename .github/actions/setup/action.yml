@@ -1,5 +1,5 @@
 name: Set up the tests
-description: Install Node.js, micromamba and Python in the golang container, and restore the caches.
+description: Install Node.js, Java, micromamba and Python in the golang container, and restore the caches.
 
 runs:
   using: composite
@@ -9,6 +9,10 @@ runs:
     - uses: actions/setup-node@v7
       with:
         node-version: 26
+    - uses: actions/setup-java@v6 # Pulsar 5 does not run on the container's Debian release of Java
+      with:
+        distribution: temurin
+        java-version: 25
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none

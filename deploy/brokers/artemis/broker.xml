@@ -1,6 +1,6 @@
 <?xml version="1.0"?>
 <!--
-  Apache ActiveMQ Artemis 2.44 configuration for Waybill. Waybill handles retries,
+  Apache Artemis configuration for Waybill. Waybill handles retries,
   delays and dead letters, so these settings only limit the broker's own behavior.
   Comments mark the settings that differ from the broker's defaults.
 
@@ -27,8 +27,9 @@
     <max-disk-usage>${waybill.disk:90}</max-disk-usage>
 
     <acceptors>
-      <!-- These prefixes make /queue/ a queue and /topic/ a topic for every STOMP client. -->
-      <acceptor name="stomp">tcp://${waybill.host:127.0.0.1}:${waybill.stomp:61613}?protocols=STOMP;anycastPrefix=/queue/;multicastPrefix=/topic/</acceptor>
+      <!-- These prefixes make /queue/ a queue and /topic/ a topic for every STOMP client. Artemis 2.58 limits a frame to
+           1 MiB by default, which is too little for Waybill's largest payload with its headers. -->
+      <acceptor name="stomp">tcp://${waybill.host:127.0.0.1}:${waybill.stomp:61613}?protocols=STOMP;anycastPrefix=/queue/;multicastPrefix=/topic/;stompMaxFrameSize=16777216</acceptor>
     </acceptors>
 
     <security-settings>

@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Dependencies of a Pulsar standalone broker. The BOMs pin each library family to one version. -->
+<!-- Dependencies of a Pulsar standalone broker. The BOMs pin each library family to one version.
+     pulsar.sh sets pulsar.version and selects the profile. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>waybill</groupId>
@@ -11,28 +12,28 @@
       <dependency>
         <groupId>io.opentelemetry</groupId>
         <artifactId>opentelemetry-bom</artifactId>
-        <version>1.62.0</version>
+        <version>${opentelemetry.version}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
       <dependency>
         <groupId>com.fasterxml.jackson</groupId>
         <artifactId>jackson-bom</artifactId>
-        <version>2.18.9</version>
+        <version>${jackson.version}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
       <dependency>
         <groupId>org.apache.logging.log4j</groupId>
         <artifactId>log4j-bom</artifactId>
-        <version>2.25.4</version>
+        <version>${log4j.version}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
       <dependency>
         <groupId>io.netty</groupId>
         <artifactId>netty-bom</artifactId>
-        <version>4.1.136.Final</version>
+        <version>${netty.version}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -42,7 +43,34 @@
     <dependency>
       <groupId>org.apache.pulsar</groupId>
       <artifactId>pulsar-broker</artifactId>
-      <version>4.2.4</version>
+      <version>${pulsar.version}</version>
+      <exclusions>
+        <!-- Only the functions worker and the stream storage use it, and pulsar.sh disables both. -->
+        <exclusion>
+          <groupId>org.apache.distributedlog</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
   </dependencies>
+  <profiles>
+    <profile>
+      <id>pulsar-5</id>
+      <properties>
+        <opentelemetry.version>1.66.0</opentelemetry.version>
+        <jackson.version>2.21.7</jackson.version>
+        <log4j.version>2.26.1</log4j.version>
+        <netty.version>4.2.19.Final</netty.version>
+      </properties>
+    </profile>
+    <profile>
+      <id>pulsar-4</id>
+      <properties>
+        <opentelemetry.version>1.62.0</opentelemetry.version>
+        <jackson.version>2.18.9</jackson.version>
+        <log4j.version>2.25.4</log4j.version>
+        <netty.version>4.1.136.Final</netty.version>
+      </properties>
+    </profile>
+  </profiles>
 </project>

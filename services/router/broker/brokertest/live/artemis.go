@@ -1,6 +1,7 @@
 package live
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -9,12 +10,15 @@ import (
 	"testing"
 )
 
-// Artemis is a running Apache ActiveMQ Artemis.
+// Artemis is a running Apache Artemis.
 type Artemis struct{ *server }
 
 var artemis = kind{
 	name: "Artemis", script: "artemis.sh", ports: []string{"STOMP_PORT", "STOMP_PLAIN_PORT", "HTTP_PORT", "CORE_PORT"}, addresses: 3,
 }
+
+// ArtemisRelease returns the release of Artemis that WAYBILL_ARTEMIS selects. The default is "2.58".
+func ArtemisRelease() string { return cmp.Or(os.Getenv("WAYBILL_ARTEMIS"), "2.58") }
 
 // SharedArtemis returns the broker shared by all tests in this process. Tests must not stop it.
 // Artemis has no virtual hosts, so the broker is cleared when each test ends, and tests that use it

@@ -1,8 +1,10 @@
 package live
 
 import (
+	"cmp"
 	"net/http"
 	"net/url"
+	"os"
 	"strings"
 	"testing"
 
@@ -13,6 +15,9 @@ import (
 type Pulsar struct{ *server }
 
 var pulsar = kind{name: "Pulsar", script: "pulsar.sh", ports: []string{"PULSAR_PORT", "HTTP_PORT", "BOOKIE_PORT"}, addresses: 2}
+
+// PulsarMajor returns the major version of Pulsar that WAYBILL_PULSAR selects. The default is "5".
+func PulsarMajor() string { return cmp.Or(os.Getenv("WAYBILL_PULSAR"), "5") }
 
 // SharedPulsar returns the broker shared by all tests in this process. Tests must use their own
 // namespaces and must not stop it.

@@ -1,11 +1,18 @@
 package live
 
-import "testing"
+import (
+	"cmp"
+	"os"
+	"testing"
+)
 
 // Redis is a running Redis server without persistence.
 type Redis struct{ *server }
 
 var redis = kind{name: "Redis", script: "redis.sh", ports: []string{"REDIS_PORT"}, addresses: 1}
+
+// RedisMajor returns the major version of Redis that WAYBILL_REDIS selects. The default is "8".
+func RedisMajor() string { return cmp.Or(os.Getenv("WAYBILL_REDIS"), "8") }
 
 // SharedRedis returns the server shared by all tests in this process. Tests must not stop it.
 // Channels are global, so each test must use its own topics.
