@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -44,6 +45,9 @@ func (b *Broker) writeError(channel string, err error) error {
 		return nil
 	case isDenied(err):
 		return b.channelError(channel, err)
+	case isTooLarge(err):
+		return b.Errorf(protocol.CodePayloadTooLarge, "did not publish the message, whose envelope exceeds proto-max-bulk-len; "+
+			"raise that setting, configure a blob store, or publish a reference to the data")
 	case isServerError(err):
 		return fmt.Errorf("%w: %w", driver.ErrRejected, err)
 	}

@@ -32,6 +32,7 @@ const (
 type Broker struct {
 	driverutil.Base
 	channelPrefix     string
+	options           *client.Options           // read-only; see optionsOf
 	clients           map[string]*client.Client // by address
 	writer            *writer
 	hub               *hub
@@ -75,17 +76,23 @@ func New(c driver.Config) (driver.Driver, error) {
 	if len(b.Endpoints.Addresses()) > 1 {
 		opts.DialerRetries = 1 // a single attempt, so that an unreachable address does not delay the failover
 	}
-	opts.CredentialsProvider = b.credentials
+	opts.CredentialsProvider, opts.OnConnect = b.credentials, b.readVersion
 	if opts.TLSConfig != nil {
 		opts.Dialer = b.tlsDialer(opts.TLSConfig.InsecureSkipVerify)
 	}
+	b.options = opts
 	for _, address := range b.Endpoints.Addresses() {
-		one := *opts
-		one.Addr, one.MaintNotificationsConfig = address, &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-		b.clients[address] = client.NewClient(&one)
+		b.clients[address] = client.NewClient(b.optionsOf(address))
 	}
 	b.writer, b.hub = newWriter(b), newHub(b)
 	return b, nil
+}
+
+// optionsOf returns the options of a new client for one address.
+func (b *Broker) optionsOf(address string) *client.Options {
+	one := *b.options
+	one.Addr, one.MaintNotificationsConfig = address, &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
+	return &one
 }
 
 // channelOf returns the Redis channel of a topic.
@@ -95,6 +102,25 @@ func (b *Broker) credentials() (username, password string) {
 	user := b.Endpoints.User()
 	password, _ = user.Password()
 	return user.Username(), password
+}
+
+var tested = driverutil.Tested{Oldest: "7.0", Newest: "8.12"}
+
+// readVersion records the version of the server of a new connection. Unlike INFO, HELLO needs no permission. A server
+// without HELLO is still usable, and its version stays unknown.
+func (b *Broker) readVersion(ctx context.Context, conn *client.Conn) error {
+	hello := client.NewMapStringInterfaceCmd(ctx, "hello")
+	if err := conn.Process(ctx, hello); isServerError(err) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	version, _ := hello.Val()["version"].(string)
+	if server, _ := hello.Val()["server"].(string); server != "redis" { // a fork has its own version numbers
+		version = strings.TrimSpace(server + " " + version)
+	}
+	b.SetVersion(version, tested)
+	return nil
 }
 
 // tlsDialer returns a dialer that uses the current TLS files.

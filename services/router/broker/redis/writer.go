@@ -4,6 +4,7 @@ package redis
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -57,10 +58,14 @@ func (w *writer) run() {
 	}
 }
 
+// next dequeues the messages of one pipeline. A large message is alone.
 func (w *writer) next() []outgoing {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := min(len(w.queue), maxPipeline)
+	if i := slices.IndexFunc(w.queue[:n], isLarge); i >= 0 {
+		n = max(i, 1)
+	}
 	batch := w.queue[:n:n]
 	w.queue = w.queue[n:]
 	return batch
@@ -69,6 +74,10 @@ func (w *writer) next() []outgoing {
 func (w *writer) publish(batch []outgoing) {
 	ctx, cancel := context.WithTimeout(w.b.Ctx, requestTimeout)
 	defer cancel()
+	if isLarge(batch[0]) {
+		w.finish(&batch[0], w.b.publishLarge(ctx, &batch[0]))
+		return
+	}
 	pipe := w.b.client().Pipeline()
 	results := make([]*client.IntCmd, len(batch))
 	for i := range batch {
