@@ -22,7 +22,7 @@ x-use: &use
 services:
   artemis:
     <<: *broker
-    image: apache/activemq-artemis:2.44.0
+    image: apache/artemis:2.58.0
     profiles: [artemis]
     entrypoint: [sh, -ec]
     command: ["ARTEMIS_PASSWORD=$$(cat /etc/waybill-broker/password) exec /docker-run.sh run"]
@@ -44,7 +44,7 @@ services:
   # Pulsar runs without authentication.
   pulsar:
     <<: *broker
-    image: apachepulsar/pulsar:4.2.4
+    image: apachepulsar/pulsar:5.0.1
     profiles: [pulsar]
     command: [bin/pulsar, standalone, --no-functions-worker, --no-stream-storage, --advertised-address, pulsar]
     environment:
@@ -62,7 +62,7 @@ services:
 
   rabbitmq:
     <<: *broker
-    image: rabbitmq:4.2.5-alpine
+    image: rabbitmq:4.4.2-alpine
     profiles: [rabbitmq]
     hostname: rabbitmq # RabbitMQ ties its data directory to the host name
     user: rabbitmq
@@ -81,7 +81,7 @@ services:
 
   redis:
     <<: *broker
-    image: redis:7.4.11-alpine
+    image: redis:8.12.2-alpine
     profiles: [redis]
     user: redis
     entrypoint: [sh, -ec]
