@@ -30,6 +30,7 @@ type Broker struct {
 	used       sync.Map                 // declared queues; the value is true for an exclusive one
 	manual     sync.Map                 // set of the queues without auto-create-queues
 	lastLoss   atomic.Int64             // time of the last lost connection, in Unix nanoseconds
+	maxFrame   atomic.Int64             // the acceptor's frame limit in bytes, or 0 if the broker has refused no frame
 
 	node string // the broker's node ID
 

@@ -23,15 +23,21 @@ import (
 // The earliest version that has all management operations the driver uses.
 const minMajor, minMinor = 2, 30
 
-const product = "ActiveMQ-Artemis/"
+var tested = driverutil.Tested{Oldest: "2.44", Newest: "2.58"}
+
+// versionOf returns the version in the server header of a CONNECTED frame. ok is false if the server is not Artemis.
+func versionOf(server string) (version string, ok bool) {
+	version, ok = strings.CutPrefix(server, "ActiveMQ-Artemis/")
+	version, _, _ = strings.Cut(version, " ")
+	return version, ok
+}
 
 // checkVersion rejects a server that is not Artemis or is too old.
 func (b *Broker) checkVersion(server string) error {
-	version, ok := strings.CutPrefix(server, product)
+	version, ok := versionOf(server)
 	if !ok {
 		return b.Errorf(protocol.CodeUnsupported, "is not Artemis (it identifies as %q); use an Artemis server or another adapter", server)
 	}
-	version, _, _ = strings.Cut(version, " ")
 	major, minor := driverutil.ParseVersion(version)
 	if major < minMajor || major == minMajor && minor < minMinor {
 		return b.Errorf(protocol.CodeUnsupported, "runs Artemis %s; %d.%d or later is required", version, minMajor, minMinor)

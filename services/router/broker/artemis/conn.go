@@ -37,10 +37,19 @@ var _ driver.Conn = (*shardConn)(nil)
 func newShardConn(ctx context.Context, b *Broker) *shardConn {
 	s := &shardConn{b: b, ctx: ctx, out: newReconnector(b, "publish"), in: newReconnector(b, "consume")}
 	s.in.finish = s.awaitConsumers
-	s.gate = newSendGate(s.out.send)
+	s.gate = newSendGate(s.send)
 	s.out.failed = s.gate.fail
 	b.Running.Go(func() { s.gate.run(ctx) })
 	return s
+}
+
+// send sends f, unless an earlier refusal has revealed that it is too large.
+func (s *shardConn) send(f *frame.Frame, done func(err error)) {
+	if err := s.b.checkFrameSize(f); err != nil {
+		done(err)
+		return
+	}
+	s.out.send(f, done)
 }
 
 // awaitConsumers waits up to dialTimeout for all consumers to unsubscribe. The broker treats an
@@ -107,6 +116,8 @@ func (s *shardConn) Write(w *driver.Outgoing) {
 	to := stream{f.Header.Get(frame.Destination), w.Kind}
 	var group any // all writes that no limit can refuse form one group
 	switch {
+	case frameSize(f) > defaultMaxFrame: // its refusal would leave the other frames in flight unconfirmed
+		group = w
 	case mayRefuse && w.Kind == driver.KindPublish:
 		group = to
 	case mayRefuse: // a copy is sent alone: if it were left unconfirmed, both the broker and the mesh could store it
@@ -118,7 +129,9 @@ func (s *shardConn) Write(w *driver.Outgoing) {
 	s.gate.add(to, gatedFrame{f, group, func(err error) {
 		s.size.Add(-size)
 		s.b.uncounted.confirm(addressOf(w))
-		switch {
+		switch tooLarge := s.b.explainFrameSize(err); {
+		case errors.Is(err, driver.ErrRejected) && tooLarge != nil:
+			w.Done(tooLarge)
 		case errors.Is(err, driver.ErrRejected):
 			s.b.Running.Go(func() { w.Done(s.b.explainRejection(s.ctx, err, addresses...)) })
 		case err == nil && w.Kind == driver.KindDeadLetter && w.Resent:

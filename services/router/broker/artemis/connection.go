@@ -156,7 +156,7 @@ func frameError(f *frame.Frame) error {
 	if f == nil {
 		return errors.New("the broker does not speak STOMP")
 	}
-	if err := parseClosed(f); err != nil {
+	if err := cmp.Or(parseClosed(f), parseFrameSize(f)); err != nil {
 		return err
 	}
 	result, _, _ := strings.Cut(f.Header.Get(frame.Message), "CoreMessage[")
@@ -246,7 +246,11 @@ func (c *connection) write() {
 			return
 		}
 		if err = cmp.Or(err, out.Flush()); err != nil {
-			c.abort(err, "")
+			select { // the broker refuses a large frame before it has read it, and the reader must receive that ERROR
+			case <-c.done:
+			case <-time.After(heartbeatInterval):
+				c.abort(err, "")
+			}
 			return
 		}
 	}
@@ -355,10 +359,28 @@ func (c *connection) read() {
 				diskFull = err
 				continue
 			}
-			c.abort(cmp.Or(diskFull, err), f.Header.Get(frame.ReceiptId))
+			c.abort(cmp.Or(diskFull, err), cmp.Or(f.Header.Get(frame.ReceiptId), c.oversized(err)))
 			return
 		}
 	}
+}
+
+// oversized returns the receipt ID of the largest unconfirmed frame if err is a frameSizeError that applies to it, and
+// "" otherwise.
+func (c *connection) oversized(err error) (receipt string) {
+	e, ok := errors.AsType[frameSizeError](err)
+	if !ok {
+		return ""
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	largest := e.limit
+	for id, o := range c.pending {
+		if size := frameSize(o.frame); size > largest {
+			receipt, largest = id, size
+		}
+	}
+	return receipt
 }
 
 func (c *connection) deliver(f *frame.Frame) {

@@ -268,6 +268,9 @@ func (r *deadLetterReader) Write(ctx context.Context, all []*driver.Outgoing) er
 		})
 	}
 	err := driverutil.AwaitConfirms(ctx, len(all), results)
+	if tooLarge := r.b.explainFrameSize(err); tooLarge != nil {
+		return tooLarge
+	}
 	if err != nil && r.conn.wasRejected() {
 		err = r.b.explainRejection(ctx, err, r.s.address)
 	}

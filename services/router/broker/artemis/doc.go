@@ -1,4 +1,4 @@
-// Package artemis stores queues on Apache ActiveMQ Artemis, using STOMP 1.1.
+// Package artemis stores queues on Apache Artemis, using STOMP 1.1.
 //
 // Each queue is a durable anycast queue that its shard consumes. A topic is a multicast address
 // with one divert per durable subscriber or consumer group, each leading to its own queue. A failed

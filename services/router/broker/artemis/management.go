@@ -88,6 +88,9 @@ func (d *managementClient) open(ctx context.Context, conn *connection) error {
 		return err
 	}
 	b := d.link.b
+	version, _ := versionOf(conn.server) // a restart may have changed the version and the frame limit
+	b.SetVersion(version, tested)
+	b.maxFrame.Store(0)
 	if err := conn.do(ctx, create); hasCode(err, codeSendRefused) && !isDiskFull(err) {
 		return b.forbidden("manage on " + manageAddress)
 	} else if err != nil {

@@ -65,7 +65,7 @@ func encode(b *Broker, w *driver.Outgoing) (*frame.Frame, error) {
 	}
 	f.Header.Add(frame.ContentLength, strconv.Itoa(len(w.Message.Body)))
 	f.Body = w.Message.Body
-	return f, nil
+	return f, b.checkFrameSize(f)
 }
 
 // addRoutingHeaders sets a frame's destination, priority and delivery time.
@@ -132,7 +132,8 @@ func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 		limit = maxLargeChars
 	}
 	if size > limit {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes with a payload of %d bytes exceed Artemis's limit", size, len(w.Message.Body))
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the headers have %d bytes, but Artemis stores only %d with a payload of %d bytes; "+
+			"send fewer or shorter headers", size, limit, len(w.Message.Body))
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func TestEncode_RoutesByKind(t *testing.T) {
 
 func TestEncode_LimitsHeadersOfLargeBody(t *testing.T) {
 	t.Parallel()
-	for size, want := range map[int]protocol.Code{largeBody: "", largeBody + 1: protocol.CodeLimitExceeded} {
+	for size, want := range map[int]protocol.Code{largeBody: "", largeBody + 1: protocol.CodePayloadTooLarge} {
 		w := sample(driver.KindPublish)
 		w.Message.Body, w.Message.Headers["Large"] = make([]byte, size), []string{strings.Repeat("x", maxLargeChars)}
 		if _, err := encode(&Broker{}, w); protocol.CodeOf(err) != want {
