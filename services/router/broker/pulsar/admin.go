@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -105,8 +104,15 @@ func (a *adminClient) do(ctx context.Context, method, path string, body, into an
 	if err := statusError(status, data); err != nil || into == nil || len(data) == 0 { // an unset policy has no body
 		return err
 	}
+	if text, ok := into.(*plainText); ok {
+		*text = plainText(data)
+		return nil
+	}
 	return json.Unmarshal(data, into)
 }
+
+// plainText receives a response that is not JSON.
+type plainText string
 
 // send sends one request and returns the status and body of the response.
 func (a *adminClient) send(ctx context.Context, method, address string, body []byte) (status int, data []byte, err error) {
@@ -270,9 +276,6 @@ func (a *adminClient) consumers(ctx context.Context, topic, subscription string)
 	return int64(len(stats.Subscriptions[subscription].Consumers)), ignore(errNotFound, err)
 }
 
-// defaultMaxMessageSize applies if the broker does not report its limit.
-const defaultMaxMessageSize = 5 << 20
-
 // runtimeConfig returns the broker's configuration, or nil if it cannot be read, for example for
 // lack of permission.
 func (a *adminClient) runtimeConfig(ctx context.Context) (set map[string]string) {
@@ -280,13 +283,4 @@ func (a *adminClient) runtimeConfig(ctx context.Context) (set map[string]string)
 		return nil
 	}
 	return set
-}
-
-// maxMessageSize returns the broker's message size limit in bytes.
-func (a *adminClient) maxMessageSize(ctx context.Context) int {
-	n, err := strconv.Atoi(a.runtimeConfig(ctx)["maxMessageSize"])
-	if err != nil {
-		return defaultMaxMessageSize
-	}
-	return n
 }

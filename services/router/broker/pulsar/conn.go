@@ -8,7 +8,6 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -36,21 +35,19 @@ func (s *shardConn) Epoch() uint64 { return s.b.epoch.Load() }
 // Queue returns a handle for the named queue without creating the queue.
 func (s *shardConn) Queue(queue string) (driver.Queue, error) { return s.b.queueHandle(queue) }
 
-// Encode converts w to a Pulsar message and stores it in w.Encoded. It returns PAYLOAD_TOO_LARGE if
-// the message exceeds the broker's size limit.
-func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
-	if _, err := s.b.topicOf(w); err != nil {
+// Encode converts w to a Pulsar message and stores it in w.Encoded. It returns PAYLOAD_TOO_LARGE or
+// INVALID_ARGS if the message exceeds a known limit on its size or delay.
+func (s *shardConn) Encode(w *driver.Outgoing) error {
+	topic, err := s.b.topicOf(w)
+	if err != nil {
 		return err
 	}
 	m, err := encode(w)
 	if err != nil {
 		return err
 	}
-	if size := sizeOf(m); size > s.b.maxMessageSize {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message is %d bytes including its properties, above the broker's limit of %d; send a reference to the data instead", size, s.b.maxMessageSize)
-	}
 	w.Encoded = m
-	return nil
+	return s.b.checkLimits(topic, m)
 }
 
 // topicOf returns the Pulsar topic to write a message to.

@@ -45,6 +45,7 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 		}
 		if err == nil && time.Since(checked) >= policyCheckInterval {
 			checked = time.Now()
+			b.readVersion(ctx)
 			b.checkPolicies(ctx)
 			unchecked = b.checkTopics(ctx, unchecked)
 		}
@@ -67,6 +68,18 @@ func (b *Broker) ping(ctx context.Context) error {
 	return b.probeAddresses(ctx)
 }
 
+var tested = driverutil.Tested{Oldest: "4.2", Newest: "5.0"}
+
+// readVersion records the version of the broker that answers the admin API. After a failure, the previous version remains.
+func (b *Broker) readVersion(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	var version plainText
+	if b.admin.do(ctx, http.MethodGet, "brokers/version", nil, &version) == nil {
+		b.SetVersion(fmt.Sprintf("%.64s", strings.TrimSpace(string(version))), tested)
+	}
+}
+
 // checkPolicies updates the warnings about the namespace's policies.
 func (b *Broker) checkPolicies(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -84,7 +97,7 @@ func (b *Broker) checkPolicies(ctx context.Context) {
 // topicsPerCheck limits the topics whose own policies are read in one policyCheckInterval.
 const topicsPerCheck = 50
 
-// checkTopics updates the warnings about the policies of the first topics, and returns the others. If topics is empty,
+// checkTopics updates the warnings and limits of the first topics, and returns the others. If topics is empty,
 // it begins with all topics that the driver has declared.
 func (b *Broker) checkTopics(ctx context.Context, topics []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, healthCheckInterval) // the next ping must not wait
@@ -100,6 +113,9 @@ func (b *Broker) checkTopics(ctx context.Context, topics []string) []string {
 	for n := 0; n < topicsPerCheck && len(topics) > 0 && ctx.Err() == nil; n, topics = n+1, topics[1:] {
 		if warnings, err := b.topicWarnings(ctx, topics[0]); err == nil { // otherwise retried in the next round
 			b.SetWarnings(b.Log, policySource(topics[0]), warnings...)
+		}
+		if err := b.readTopicLimits(ctx, topics[0]); err != nil {
+			b.Log.Debug("failed to read the limits of a topic", "topic", topics[0], "error", err)
 		}
 	}
 	return topics
@@ -128,9 +144,7 @@ type policies struct {
 	BacklogQuota map[string]struct {
 		Policy string `json:"policy"`
 	} `json:"backlog_quota_map"`
-	Delayed *struct {
-		Active bool `json:"active"`
-	} `json:"delayed_delivery_policies"`
+	Delayed *delayedDelivery `json:"delayed_delivery_policies"`
 	//nolint:tagliatelle // Pulsar's own names
 	Inactive *struct {
 		Mode   string `json:"inactiveTopicDeleteMode"`
@@ -165,6 +179,7 @@ func (b *Broker) policyProblems(ctx context.Context) ([]string, error) {
 	}
 	set := b.admin.runtimeConfig(ctx)
 	b.replicated.Store(p.isReplicated(set))
+	b.limits.Store(new(p.limits(set)))
 	return p.problems(set), nil
 }
 

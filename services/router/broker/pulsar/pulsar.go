@@ -36,17 +36,18 @@ type Broker struct {
 	o     options
 	names scope.Pulsar
 
-	clients        map[string]addressClient // by address
-	maxMessageSize int                      // in bytes
-	admin          *adminClient
-	lastPing       atomic.Pointer[error] // the result of the last ping; the pointer is never nil
-	writers        writers
-	sessions       driverutil.Map[*session] // the current session of each queue, whose state is part of its depth
-	delayed        delayedTracker
-	declaring      driverutil.KeyedMutex       // serializes the creation of a topic and its subscription
-	knownTopics    sync.Map                    // set of topics known to exist
-	reporters      driverutil.Map[func(error)] // by consumer name; reports a message that the client cannot decode
-	receiving      driverutil.KeyedMutex       // serializes consumers of a queue's topic subscription
+	clients     map[string]addressClient // by address
+	limits      atomic.Pointer[limits]   // those of the namespace; the pointer is never nil
+	topicLimits driverutil.Map[limits]   // of the known topics that have their own
+	admin       *adminClient
+	lastPing    atomic.Pointer[error] // the result of the last ping; the pointer is never nil
+	writers     writers
+	sessions    driverutil.Map[*session] // the current session of each queue, whose state is part of its depth
+	delayed     delayedTracker
+	declaring   driverutil.KeyedMutex       // serializes the creation of a topic and its subscription
+	knownTopics sync.Map                    // set of topics known to exist
+	reporters   driverutil.Map[func(error)] // by consumer name; reports a message that the client cannot decode
+	receiving   driverutil.KeyedMutex       // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
@@ -88,6 +89,7 @@ func New(c driver.Config) (driver.Driver, error) {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
+	b.limits.Store(&limits{})
 	b.lastPing.Store(new(errors.New("not connected yet")))
 	return b, nil
 }
@@ -131,7 +133,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	if err := b.openClients(o); err != nil {
 		return b.ConnectError(err)
 	}
-	b.maxMessageSize = b.admin.maxMessageSize(ctx)
+	b.readVersion(ctx)
 	b.lastPing.Store(new(error))
 	b.Running.Go(func() { b.monitorHealth(b.Ctx) })
 	return nil

@@ -171,6 +171,7 @@ func (s *queueHandle) remove(ctx context.Context, topics ...string) error {
 		s.b.writers.stop(topic) // the producer would recreate the topic
 		s.b.delayed.deleteTopic(topic)
 		s.b.knownTopics.Delete(topic)
+		s.b.topicLimits.Delete(topic)
 		s.b.clearUnreadable(topic)
 		s.b.SetWarnings(s.b.Log, policySource(topic))
 		if err := s.b.admin.removeTopic(ctx, topic); err != nil {

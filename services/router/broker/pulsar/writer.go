@@ -246,6 +246,10 @@ func (w *writer) send(p *producer) {
 			w.onSent(p, o, driver.ErrNotWritten)
 			continue
 		}
+		if err := w.b.checkLimits(w.topic, o.message); err != nil { // the limit may be newer than the call of Encode
+			w.onSent(p, o, err)
+			continue
+		}
 		p.SendAsync(context.Background(), o.message, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { w.onSent(p, o, err) })
 	}
 }
@@ -263,7 +267,7 @@ func (w *writer) onSent(p *producer, o *outgoing, err error) {
 	if more {
 		w.notify()
 	}
-	o.done(translateError(err))
+	o.done(w.b.translateError(err))
 }
 
 // isFatal reports whether err makes a producer permanently unusable.
@@ -272,11 +276,20 @@ func isFatal(err error) bool {
 		errors.Is(err, pulsar.ErrTopicTerminated) || errors.Is(err, pulsar.ErrProducerFenced)
 }
 
+// isTooLarge reports whether the client has applied the size limit that the broker announced on the connection. The
+// error for a message that exceeds it only together with its properties is not exported.
+func isTooLarge(err error) bool {
+	return errors.Is(err, pulsar.ErrMessageTooLarge) || strings.Contains(err.Error(), "exceeds MaxMessageSize")
+}
+
 // translateError converts a client error to one of the write errors of package driver.
-func translateError(err error) error {
+func (b *Broker) translateError(err error) error {
+	_, isCoded := errors.AsType[*protocol.Error](err)
 	switch {
-	case err == nil, errors.Is(err, driver.ErrNotWritten):
+	case err == nil, isCoded, errors.Is(err, driver.ErrNotWritten):
 		return err
+	case isTooLarge(err):
+		return b.tooLargeError("its maxMessageSize")
 	case errors.Is(err, pulsar.ErrProducerClosed):
 		return driver.ErrUnconfirmed
 	default:
