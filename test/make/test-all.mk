@@ -10,8 +10,8 @@ RACE_PROGRAMS ?= off
 SEARCH ?= 2m
 
 TEST_ALL_PARTS := test lint test-other test-race test-race-suites test-sim test-chaos test-cluster test-storage \
-	test-skew test-scale test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
-	test-languages test-relay test-console test-contracts test-deploy test-release test-archives test-docs
+	test-skew test-scale test-rabbitmq test-artemis test-pulsar test-redis test-older-brokers test-brokers test-stocknats \
+	test-security test-languages test-relay test-console test-contracts test-deploy test-release test-archives test-docs
 
 # Other targets name these packages and run all of their tests. test-other runs every other package.
 NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release ./test/deploy ./test/docs/site \
@@ -37,7 +37,7 @@ list-test-all:
 	@echo $(TEST_ALL_PARTS)
 
 # These suites are several times slower under the race detector. test-race and test-race-suites race-check a selection.
-test-other test-rabbitmq test-pulsar test-brokers test-security: RACE =
+test-other test-rabbitmq test-pulsar test-older-brokers test-brokers test-security: RACE =
 # The code under test runs in a browser or in other programs, so the race detector would find nothing.
 test-console test-docs test-release test-archives test-skew test-storage: RACE =
 
@@ -90,6 +90,11 @@ test-pulsar:
 
 test-redis:
 	$(SUITETEST) ./test/brokers/redis
+
+test-older-brokers:
+	WAYBILL_ARTEMIS=2.44 $(SUITETEST) ./test/brokers/artemis -run 'TestDriver|TestConformance$$|TestArtemis_Scenarios|TestVersion|TestFrameLimit'
+	WAYBILL_PULSAR=4 $(SUITETEST) ./test/brokers/pulsar -run 'TestDriver|TestConformance$$|TestPulsar_Scenarios|TestVersion|Limit_'
+	WAYBILL_REDIS=7 $(SUITETEST) ./test/brokers/redis
 
 test-brokers:
 	$(SUITETEST) ./test/brokers/mixed
