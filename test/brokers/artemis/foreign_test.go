@@ -63,7 +63,15 @@ var jmsCases = []struct {
 	{"map", 3, "a JMS map"}, {"maps", 600, "a JMS map"}, {"object", 1, "a JMS object"}, {"stream", 1, "a JMS stream"},
 	{"amqp-map", 3, "a JMS map"}, {"amqp-object", 1, "a JMS object"}, {"amqp-stream", 1, "a JMS stream"},
 	{"compressed-largebytes", 2, "compressed"},
-	{"compressed-largetext", 1, "compressed or of a type"}, {"strings", 1, "compressed or of a type"}, {"amqp-strings", 1, "compressed or of a type"},
+	{"compressed-largetext", 1, compressedTextReason()}, {"strings", 1, "compressed or of a type"}, {"amqp-strings", 1, "compressed or of a type"},
+}
+
+// compressedTextReason depends on the release, because Artemis 2.44 sends no frame for a compressed text.
+func compressedTextReason() string {
+	if live.ArtemisRelease() == "2.44" {
+		return "compressed or of a type"
+	}
+	return "compressed, so"
 }
 
 // A message of a JMS producer arrives unchanged and in order, or stays on the broker and is named.

@@ -33,7 +33,7 @@ const (
 // inspectFrame returns the reason why the body of an external message may differ from what its producer sent, or "".
 // If needsType is true, only inspectType can decide.
 func inspectFrame(f *frame.Frame) (reason string, needsType bool) {
-	if f.Header.Get("_AMQ_LARGE_COMPRESSED") == "true" {
+	if f.Header.Get("_AMQ_LARGE_COMPRESSED") == "true" { // Artemis 2.58 inflates the body, but sends it as it is if that fails
 		return "compressed", false
 	}
 	if hasRawBody(f) {
