@@ -48,7 +48,8 @@ func documentedPermissions(t *testing.T) (all []permission) {
 func startHardened(t *testing.T, permissions []permission) (server *live.Artemis, login func(user string) map[string]any) {
 	t.Helper()
 	cert, port := harness.NewCertificate(t), porttest.Port(t)
-	config := append(acceptor("tls", port, "protocols=STOMP", "anycastPrefix=/queue/", "multicastPrefix=/topic/", "sslEnabled=true", "keyStoreType=PEM", "keyStorePath="+cert.Both),
+	config := append(acceptor("tls", port, "protocols=STOMP", "anycastPrefix=/queue/", "multicastPrefix=/topic/", "stompMaxFrameSize=16777216",
+		"sslEnabled=true", "keyStoreType=PEM", "keyStorePath="+cert.Both),
 		"managementMessageRbac=true", `addressSettings."#".autoCreateQueues=false`, `addressSettings."#".autoCreateAddresses=false`, `securityRoles."far/denied".sender.send=true`)
 	roles := make([]string, len(permissions))
 	for i, p := range permissions {
