@@ -61,11 +61,12 @@ func (s *shardConn) Encode(w *driver.Outgoing) error {
 	return nil
 }
 
-// Write sends the encoded message once its destination queues are durable, and calls w.Done with
+// Write sends the encoded message once its destination queues can receive it, and calls w.Done with
 // the result.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	o, _ := w.Encoded.(*outgoing)
 	o.done, o.returned, o.epoch, o.message.Expiration = w.Done, false, w.Epoch, ""
+	o.isKept = w.IsKept && w.Kind == driver.KindPublish
 	if err := s.address(w, o); err != nil {
 		o.done(err)
 		return

@@ -119,7 +119,7 @@ func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
 // checkRunning returns an error until the queue responds to a probe. RabbitMQ closes the connection of a consumer whose
 // queue is not running, which would interrupt the consumers of all other queues at every attempt.
 func (c *consumeLoop) checkRunning(ctx context.Context) error {
-	if err := c.b.topology.newQueues.wait(ctx, c.handle.queue); err != nil {
+	if err := c.b.topology.newQueues.wait(ctx, false, c.handle.queue); err != nil {
 		return err
 	}
 	_, err := c.b.prober.probeDepth(ctx, c.handle.queue)

@@ -12,8 +12,8 @@ import (
 )
 
 // gate holds messages back until their destination queues are old enough to survive a broker crash,
-// which a newly created quorum queue is not. It preserves the order of the messages for one target
-// (exchange and routing key). Different targets wait independently.
+// which a newly created quorum queue is not. A kept message waits only until its queues run. The gate preserves the order of
+// the messages for one target (exchange and routing key). Different targets wait independently.
 type gate struct {
 	ctx     context.Context //nolint:containedctx // the lifetime of the shard
 	running *sync.WaitGroup
@@ -33,7 +33,7 @@ func newGate(ctx context.Context, running *sync.WaitGroup, queues *newQueues, ne
 func (g *gate) write(o *outgoing) {
 	g.mu.Lock()
 	held, draining := g.held[o.target]
-	if !draining && g.queues.find(o.destinations()...) == nil {
+	if !draining && g.queues.blocking(o.isKept, o.destinations()...) == nil {
 		g.mu.Unlock()
 		g.next(o)
 		return
@@ -66,7 +66,7 @@ func (g *gate) take(to target) []*outgoing {
 	return batch
 }
 
-// release waits until a message's queues are durable and forwards it. For a delayed retry, the wait
+// release waits until a message's queues can receive it and forwards it. For a delayed retry, the wait
 // counts toward the delay. A retry that becomes due meanwhile goes directly to its main queue
 // instead of to the queue that would have delayed it.
 func (g *gate) release(o *outgoing) {
@@ -76,7 +76,7 @@ func (g *gate) release(o *outgoing) {
 		ctx, cancel = context.WithDeadline(ctx, o.due)
 		defer cancel()
 	}
-	err := g.queues.wait(ctx, o.destinations()...)
+	err := g.queues.wait(ctx, o.isKept, o.destinations()...)
 	g.size.Add(-o.size())
 	switch {
 	case delayed && errors.Is(err, context.DeadlineExceeded):

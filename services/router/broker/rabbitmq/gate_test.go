@@ -41,7 +41,7 @@ func TestGate_HoldsOnlyAffectedTargetInOrder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g, wantForwarded := testGate(t)
-		q, topic := g.queues.add("new"), target{exchange: "topic"}
+		q, topic := g.queues.add("new", false), target{exchange: "topic"}
 		g.write(&outgoing{target: topic, queues: []string{"old", "new"}, message: amqp.Publishing{MessageId: "1"}})
 		g.write(&outgoing{target: topic, queues: []string{"old"}, message: amqp.Publishing{MessageId: "2"}})
 		g.write(&outgoing{key: "old"})
@@ -58,8 +58,8 @@ func TestGate_DoesNotLengthenRetryDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g, wantForwarded := testGate(t)
-		g.queues.add("short")
-		long := g.queues.add("long")
+		g.queues.add("short", false)
+		long := g.queues.add("long", false)
 		g.write(&outgoing{key: "short", mainQueue: "main", due: time.Now().Add(time.Second)})
 		g.write(&outgoing{key: "long", mainQueue: "main", due: time.Now().Add(5 * time.Second)})
 		wantForwarded()
@@ -74,12 +74,52 @@ func TestGate_FailsMessagesForSuspectQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g, wantForwarded := testGate(t)
-		q, result := g.queues.add("new"), make(chan error, 1)
+		q, result := g.queues.add("new", false), make(chan error, 1)
 		g.write(&outgoing{key: "new", done: func(err error) { result <- err }})
 		close(q.suspect)
 		if err := <-result; !errors.Is(err, errRecovering) {
 			t.Errorf("got %v, want %v", err, errRecovering)
 		}
 		wantForwarded()
+	})
+}
+
+func TestGate_KeptMessageWaitsOnlyForCreation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, wantForwarded := testGate(t)
+		write := func(id string, isKept bool) {
+			g.write(&outgoing{key: "new", isKept: isKept, message: amqp.Publishing{MessageId: id}})
+		}
+		q := g.queues.add("new", false)
+		write("1", true)
+		wantForwarded()
+		close(q.created)
+		wantForwarded("1/new/")
+		write("2", true)
+		wantForwarded("2/new/")
+		write("3", false)
+		write("4", true)
+		wantForwarded()
+		g.queues.remove("new", q)
+		wantForwarded("3/new/", "4/new/")
+	})
+}
+
+func TestGate_KeptMessageAvoidsQueueThatMayBeBroken(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, wantForwarded := testGate(t)
+		adopted, crashed, result := g.queues.add("adopted", true), g.queues.add("crashed", false), make(chan error, 1)
+		close(crashed.created)
+		close(crashed.suspect)
+		g.write(&outgoing{key: "adopted", isKept: true})
+		g.write(&outgoing{key: "crashed", isKept: true, done: func(err error) { result <- err }})
+		if err := <-result; !errors.Is(err, errRecovering) {
+			t.Errorf("got %v, want %v", err, errRecovering)
+		}
+		wantForwarded()
+		g.queues.remove("adopted", adopted)
+		wantForwarded("/adopted/")
 	})
 }

@@ -42,7 +42,7 @@ const probePoolSize = 4
 // and out of order.
 func (p *prober) probeDepth(ctx context.Context, queue string) (n int64, err error) {
 	for range maxProbeAttempts {
-		if p.newQueues.find(queue) != nil { // nothing has been written to it, and it may have no leader
+		if p.newQueues.find(queue) != nil { // it may have no leader; reliableDepth counts its kept messages
 			return 0, nil
 		}
 		n, err = p.probeDepthOnce(ctx, queue)
@@ -174,6 +174,12 @@ func (p *prober) reliableDepth(ctx context.Context, queue string) (messages, con
 	q, exists, slow, err := p.timedPassive(ctx, queue)
 	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && p.links.control.age() > startupPeriod && p.running.has(queue) {
 		return int64(q.Messages), int64(q.Consumers), err
+	}
+	if tracked := p.newQueues.find(queue); tracked != nil {
+		if tracked.isWritten.Load() && (slow || tracked.isSuspect()) {
+			err = errBusy
+		}
+		return 0, 0, p.Wrap("failed to inspect queue "+queue, err)
 	}
 	n, err := p.probeDepth(ctx, queue)
 	p.running.set(queue, err == nil || isCode(err, amqp.ResourceLocked))

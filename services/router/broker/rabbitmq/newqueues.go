@@ -7,10 +7,13 @@ import (
 	"errors"
 	"math"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -35,7 +38,8 @@ func isNotRunning(err error, queue string) bool {
 }
 
 // newQueues tracks the quorum queues that a router has created and that are not yet known
-// to be durable. The router writes no messages to them. It is safe for concurrent use.
+// to be durable. The router writes only kept messages to them, which the mesh writes again if the broker loses them.
+// It is safe for concurrent use.
 type newQueues struct {
 	byName driverutil.Map[*newQueue]
 }
@@ -43,38 +47,58 @@ type newQueues struct {
 // newQueue tracks one newly created queue. A queue that is deleted and created again gets another
 // newQueue.
 type newQueue struct {
+	created   chan struct{} // closed once the broker has confirmed this router's creation of the queue
 	suspect   chan struct{} // closed if the broker may have crashed before durableAge
 	done      chan struct{} // closed when tracking ends
-	isAdopted bool          // another router has created the queue
+	closeDone sync.Once
+	isAdopted bool        // another router has created the queue
+	isWritten atomic.Bool // the queue may hold kept messages
+	// deferred names the dead-letter queue to declare before tracking ends, or is nil. The queue's lock in
+	// topology.declaring guards it.
+	deferred *names
 }
 
 // add starts tracking a queue, replacing an earlier creation with the same name.
-func (n *newQueues) add(name string) *newQueue {
-	q := &newQueue{suspect: make(chan struct{}), done: make(chan struct{})}
+func (n *newQueues) add(name string, isAdopted bool) *newQueue {
+	q := &newQueue{created: make(chan struct{}), suspect: make(chan struct{}), done: make(chan struct{}), isAdopted: isAdopted}
+	q.isWritten.Store(isAdopted)
 	n.byName.Store(name, q)
 	return q
 }
 
 func (n *newQueues) remove(name string, q *newQueue) {
 	n.byName.CompareAndDelete(name, q)
-	close(q.done)
+	q.closeDone.Do(func() { close(q.done) })
 }
 
-// find returns the first of the named queues that is tracked, or nil.
-func (n *newQueues) find(names ...string) *newQueue {
+// find returns the named queue if it is tracked, or nil.
+func (n *newQueues) find(name string) *newQueue { return n.byName.Get(name) }
+
+// blocking returns the first of the named queues that cannot receive a message yet, or nil. A kept message needs only a
+// queue that is known to run, because a write to a queue without a leader stalls its channel.
+func (n *newQueues) blocking(isKept bool, names ...string) *newQueue {
 	for _, name := range names {
-		if q := n.byName.Get(name); q != nil {
+		switch q := n.byName.Get(name); {
+		case q == nil:
+		case isKept && q.isRunning():
+			q.isWritten.Store(true)
+		default:
 			return q
 		}
 	}
 	return nil
 }
 
-// wait blocks until none of the named queues is tracked. It returns errRecovering if the broker may
+// wait blocks until all of the named queues can receive a message. It returns errRecovering if the broker may
 // have crashed before one of them became durable.
-func (n *newQueues) wait(ctx context.Context, names ...string) error {
-	for q := n.find(names...); q != nil; q = n.find(names...) {
+func (n *newQueues) wait(ctx context.Context, isKept bool, names ...string) error {
+	for q := n.blocking(isKept, names...); q != nil; q = n.blocking(isKept, names...) {
+		var created <-chan struct{}
+		if isKept {
+			created = q.created
+		}
 		select {
+		case <-created:
 		case <-q.done:
 		case <-q.suspect:
 			return errRecovering
@@ -85,9 +109,14 @@ func (n *newQueues) wait(ctx context.Context, names ...string) error {
 	return nil
 }
 
-func (q *newQueue) isSuspect() bool {
+func (q *newQueue) isSuspect() bool { return isClosed(q.suspect) }
+
+// isRunning reports whether this router has created the queue and has seen no sign of a crash since.
+func (q *newQueue) isRunning() bool { return isClosed(q.created) && !q.isSuspect() }
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-q.suspect:
+	case <-c:
 		return true
 	default:
 		return false
@@ -96,9 +125,6 @@ func (q *newQueue) isSuspect() bool {
 
 // isAbsent reports whether declaring the queue would create it.
 func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
-	if q := t.newQueues.find(name); q != nil && q.isSuspect() {
-		return false, errRecovering
-	}
 	err := t.links.manage(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
 		return err
@@ -112,8 +138,8 @@ func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
 	return false, err
 }
 
-// markerSuffix completes the name of the exchange that marks a queue as holding nothing of value. It exists from before the
-// queue's creation until before its first write, and during its deletion. Any router can therefore replace a marked
+// markerSuffix completes the name of the exchange that marks a queue as holding at most kept messages. It exists from before
+// the queue's creation until the queue is durable, and during its deletion. Any router can therefore replace a marked
 // queue that a crash has broken; see watchNewQueue.
 const markerSuffix = ".new"
 
@@ -151,8 +177,7 @@ func (t *topology) adoptNewQueue(ctx context.Context, name string) error {
 	epoch := t.links.control.Epoch.Load()
 	isMarked, err := t.onMarker(ctx, name, findMarker)
 	if isMarked {
-		q := t.newQueues.add(name)
-		q.isAdopted = true
+		q := t.newQueues.add(name, true)
 		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q, epoch) })
 	}
 	return err
@@ -171,7 +196,12 @@ func (t *topology) onUnresponsive(name string) {
 // owner context ends.
 func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
 	defer t.newQueues.remove(name, q)
-	driverutil.Sleep(t.Ctx, durableAge)
+	select {
+	case <-time.After(durableAge):
+	case <-q.done: // the queue was deleted
+		return
+	case <-t.Ctx.Done():
+	}
 	// A reply on the same connection proves that the broker has been running throughout.
 	err := t.links.manage(t.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
 	if err == nil && t.links.control.Epoch.Load() == epoch && t.releaseNewQueue(t.Ctx, name, q) == nil {
@@ -190,7 +220,8 @@ func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue
 	}
 }
 
-// releaseNewQueue deletes a new queue if a crash has broken it, and then its marker.
+// releaseNewQueue deletes a new queue if a crash has broken it. Otherwise it declares the deferred dead-letter queue and
+// deletes the marker.
 func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue) error {
 	if q.isAdopted || q.isSuspect() {
 		if err := t.deleteIfLeaderless(ctx, name, q); err != nil {
@@ -198,16 +229,41 @@ func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue
 		}
 	}
 	defer t.declaring.Lock(name)()
-	if t.newQueues.find(name) != q { // the marker belongs to a later creation
+	if t.newQueues.find(name) != q { // the queue was deleted, and any marker belongs to a later creation
 		return nil
 	}
-	_, err := t.onMarker(ctx, name, deleteMarker)
-	return err
+	if q.deferred != nil {
+		// A conflict is reported again when the router writes a dead letter.
+		if err := t.declareDead(ctx, *q.deferred); err != nil && protocol.CodeOf(err) != protocol.CodeConflict {
+			return err
+		}
+	}
+	if _, err := t.onMarker(ctx, name, deleteMarker); err != nil {
+		return err
+	}
+	t.newQueues.remove(name, q)
+	return nil
+}
+
+// deferDead postpones the declaration of a dead-letter queue until its main queue is durable, and reports whether it has
+// done so. Until then the main queue holds only kept messages, so the broker cannot lose one by dead-lettering it. A short
+// execution thus creates and deletes half as many queues.
+func (t *topology) deferDead(n names) bool {
+	defer t.declaring.Lock(n.queue)()
+	q := t.newQueues.find(n.queue)
+	if q == nil || !q.isRunning() {
+		return false
+	}
+	q.deferred = &n
+	return true
 }
 
 // deleteIfLeaderless deletes a new queue that a broker crash has left empty and without a
-// leader. Its next use creates it again. No confirmed message is lost, because no router has written to it.
+// leader. Its next use creates it again. The mesh writes the messages that it has confirmed again.
 func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
+	if state, _, err := t.prober.passive(owner, name); err != nil || state.Messages > 0 {
+		return err // askLeader would take a message out of its order
+	}
 	if leaderless, err := t.isLeaderless(owner, name); err != nil || !leaderless {
 		return err
 	}

@@ -83,7 +83,7 @@ func (r *republisher) prepareWrites(ctx context.Context) error {
 		if err := r.b.topology.restore(ctx, r.n); err != nil {
 			return err
 		}
-		if err := r.b.topology.newQueues.wait(ctx, r.n.queue); err != nil {
+		if err := r.b.topology.newQueues.wait(ctx, false, r.n.queue); err != nil {
 			return r.b.Wrap("failed to write to queue "+r.n.queue, err)
 		}
 		r.restored = true

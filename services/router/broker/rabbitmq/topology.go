@@ -13,6 +13,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -36,10 +37,17 @@ func (e *ConflictError) Is(target error) bool { return target == driver.ErrHoldi
 // declare creates a queue and its dead-letter queue. An existing queue with different arguments is
 // used unchanged, unless it could lose messages, in which case declare returns CONFLICT.
 func (t *topology) declare(ctx context.Context, n names, d driver.QueueSpec) error {
-	if err := t.declareDead(ctx, n); err != nil {
+	args := t.layout.queueArgs(n, d)
+	if scope.ExecutionOf(n.ledger) == "" { // another program may write to the queue as soon as it exists
+		if err := t.declareDead(ctx, n); err != nil {
+			return err
+		}
+		return t.ensureQueue(ctx, n, n.queue, args)
+	}
+	if err := t.ensureQueue(ctx, n, n.queue, args); err != nil || t.deferDead(n) {
 		return err
 	}
-	return t.ensureQueue(ctx, n, n.queue, t.layout.queueArgs(n, d))
+	return t.declareDead(ctx, n)
 }
 
 // ensureQueue creates a queue or validates the existing one.
@@ -88,6 +96,9 @@ func (t *topology) declareDead(ctx context.Context, n names) error {
 // while another declaration is still creating it, and using it then closes the connection.
 func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Table) error {
 	defer t.declaring.Lock(name)()
+	if q := t.newQueues.find(name); q != nil && q.isSuspect() {
+		return t.Wrap("failed to declare queue "+name, errRecovering)
+	}
 	epoch := t.links.control.Epoch.Load()
 	absent, err := t.isAbsent(ctx, name)
 	switch {
@@ -101,9 +112,13 @@ func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Tabl
 		return t.Wrap("failed to declare queue "+name, err)
 	}
 	if absent && args[argumentType] == typeQuorum {
-		q := t.newQueues.add(name)
+		q := t.newQueues.add(name, false)
+		if err = t.sendDeclaration(ctx, name, args); err == nil {
+			close(q.created)
+		}
 		// A declaration that fails may still have created the queue.
-		defer t.Running.Go(func() { t.watchNewQueue(ctx, name, q, epoch) })
+		t.Running.Go(func() { t.watchNewQueue(ctx, name, q, epoch) })
+		return err
 	}
 	err = t.sendDeclaration(ctx, name, args)
 	if c, ok := errors.AsType[*ConflictError](err); ok && c.Argument == argumentLimit && t.layout.o.DeliveryLimitPolicy {
@@ -161,26 +176,41 @@ func (t *topology) unbind(ctx context.Context, n names, topic string) error {
 	})
 }
 
-// remove deletes queues, ignoring those that do not exist. A crash of the broker can leave a queue half deleted and without
-// a leader, so remove marks each queue first.
+// remove deletes queues, ignoring those that do not exist.
 func (t *topology) remove(ctx context.Context, queues ...string) error {
 	errs := make([]error, 0, len(queues))
 	for _, name := range queues {
-		unlock := t.declaring.Lock(name)
-		_, err := t.onMarker(ctx, name, createMarker)
-		if err == nil {
-			err = t.links.manage(ctx, func(ch *amqp.Channel) error {
-				_, err := ch.QueueDelete(name, false, false, false)
-				return err
-			})
-		}
-		if err == nil {
-			_, err = t.onMarker(ctx, name, deleteMarker)
-		}
-		unlock()
-		errs = append(errs, t.Wrap("failed to delete queue "+name, err))
+		errs = append(errs, t.Wrap("failed to delete queue "+name, t.removeQueue(ctx, name)))
 	}
 	return errors.Join(errs...)
+}
+
+// removeQueue deletes one queue. A crash of the broker can leave a queue half deleted and without a leader, so the queue has
+// its marker during the deletion.
+func (t *topology) removeQueue(ctx context.Context, name string) error {
+	defer t.declaring.Lock(name)()
+	q := t.newQueues.find(name)
+	if q == nil || !q.isRunning() { // otherwise it still has the marker of its creation
+		absent, err := t.isAbsent(ctx, name)
+		if err == nil && !absent {
+			_, err = t.onMarker(ctx, name, createMarker)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	err := t.links.manage(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDelete(name, false, false, false)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if q != nil {
+		t.newQueues.remove(name, q)
+	}
+	_, err = t.onMarker(ctx, name, deleteMarker)
+	return err
 }
 
 // reportConflict logs each queue's argument conflict once.

@@ -38,6 +38,7 @@ type outgoing struct {
 	message amqp.Publishing
 	done    func(err error)
 	ctx     context.Context // if not nil, the message is not written after it ends
+	isKept  bool            // see driver.Outgoing.IsKept
 
 	epoch     uint64    // for a topic publish, the connection epoch in which its bindings were verified
 	due       time.Time // for a delayed message, the end of its delay
