@@ -116,6 +116,8 @@ type Health struct {
 	// QueryErr is the reason the broker cannot be queried now, or nil. A broker that blocks
 	// publishes may still respond to queries.
 	QueryErr error
+	// Version is the release that the server reported most recently, such as 4.2.5. It is empty if unknown.
+	Version string
 	// Warnings lists the problems that threaten the delivery guarantees, each with its remedy.
 	Warnings []string
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -34,6 +35,7 @@ type Base struct {
 
 	cancel    context.CancelFunc
 	meshDelay bool
+	version   atomic.Pointer[string]
 }
 
 // Init applies the options that all drivers share: ca_file, cert_file, key_file and delay. address
@@ -88,7 +90,11 @@ func (b *Base) NewInfo(c driver.Capabilities) driver.Info {
 // NewHealth returns the Health of a broker that is unreachable because of err, or available if err
 // is nil.
 func (b *Base) NewHealth(err error) driver.Health {
-	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
+	h := driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
+	if version := b.version.Load(); version != nil {
+		h.Version = *version
+	}
+	return h
 }
 
 // Close ends Ctx and waits for Running.
