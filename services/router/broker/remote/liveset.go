@@ -1,6 +1,8 @@
 package remote
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -15,17 +17,29 @@ type liveSet struct {
 	retryStates *retryStates
 	byCopyID    map[driver.CopyID]*liveMessage // excludes external messages, which a program other than Waybill wrote
 	settled     settledCache
+	// duplicates holds the further deliveries of each live message, which are settled or requeued with it. They count
+	// toward the broker's prefetch limit, which bounds their number.
+	duplicates map[*liveMessage][]*liveMessage
 }
 
 // handleDuplicate reports whether v duplicates a known message, and handles it if so. The redelivery of a live message
-// takes the place of its earlier delivery, so that the handler's outcome applies to it. A delivery that was already
-// settled or written twice is acknowledged.
+// takes the place of its earlier delivery, so that the handler's outcome applies to it. A delivery of a settled
+// message is acknowledged.
+//
+// Any other duplicate stays unsettled for as long as its original. It looks like a message that was written twice, but it
+// can be the only copy: a broker may requeue the original and deliver it again before it reports that.
 func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 	switch existing := s.byCopyID[v.copyID]; {
 	case existing != nil && (existing.lost || existing.brokerID != "" && existing.brokerID == v.brokerID):
 		existing.session, existing.tag, existing.brokerID = v.session, v.tag, v.brokerID
 		existing.lost, existing.redelivered = false, true
-	case existing != nil || s.settled.Has(v.copyID):
+	case existing != nil:
+		if s.duplicates == nil {
+			s.duplicates = make(map[*liveMessage][]*liveMessage)
+		}
+		v.message = nil // its body is not needed
+		s.duplicates[existing] = append(s.duplicates[existing], v)
+	case s.settled.Has(v.copyID):
 		s.settled.Redelivered(v.copyID)
 		s.sendAck(v, nil)
 	default:
@@ -34,9 +48,19 @@ func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 	return true
 }
 
+// takeDuplicates returns and forgets the duplicates of v.
+func (s *liveSet) takeDuplicates(v *liveMessage) []*liveMessage {
+	all := s.duplicates[v]
+	delete(s.duplicates, v)
+	return all
+}
+
 // onSessionLost marks the deliveries of a closed session as lost. A message whose handler has started stays live if its
 // redelivery can be recognized, so that the handler does not run again.
 func (s *liveSet) onSessionLost(session driver.Session) {
+	for v, all := range s.duplicates {
+		s.duplicates[v] = slices.DeleteFunc(all, func(d *liveMessage) bool { return d.session == session })
+	}
 	for _, v := range s.byKey {
 		if v.session != session || v.lost {
 			continue
@@ -59,6 +83,9 @@ func (s *liveSet) onSessionLost(session driver.Session) {
 // while.
 func (s *liveSet) untrackRequeued(v *liveMessage) {
 	s.untrack(v)
+	for _, d := range s.takeDuplicates(v) {
+		s.requeue(d.queue, d.session, d.tag)
+	}
 	if v.copyID.Copy > 0 {
 		s.owner.inTransit.add(v.copyID, 0)
 	}
@@ -157,6 +184,9 @@ func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
 	case v.own:
 		s.settled.Add(v.copyID)
 	}
+	for _, d := range s.takeDuplicates(v) {
+		s.sendAck(d, nil)
+	}
 	s.sendAck(v, done)
 }
 
@@ -199,8 +229,8 @@ func (s *liveSet) Requeue(e *broker.Entry) {
 	if v == nil || v.leaving {
 		return
 	}
+	s.requeue(v.queue, v.session, v.tag) // before its duplicates
 	s.untrackRequeued(v)
-	s.requeue(v.queue, v.session, v.tag)
 }
 
 // returnTag is notified when the retry state that Return wrote is committed to the ledger. The

@@ -53,12 +53,37 @@ func TestSettle_CountsExternalMessageAsSurplus(t *testing.T) {
 	})
 }
 
-func TestArrive_AcknowledgesMessageWrittenTwice(t *testing.T) {
+func TestArrive_DuplicateEndsWithItsOriginal(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		end                    func(f *fixture, session *fakeSession)
+		acknowledged, requeued int
+	}{
+		"settled":  {func(f *fixture, _ *fakeSession) { f.Settle(f.shard.entry, ledger.Acknowledged) }, 3, 0},
+		"requeued": {func(f *fixture, _ *fakeSession) { f.Requeue(f.shard.entry) }, 0, 3},
+		"lost":     {(*fixture).lose, 0, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.addQueue("q")
+				session := f.deliver(own(1), own(1), own(1))
+				want(f, "acknowledgments before the outcome", session.acknowledged, 0)
+				want(f, "live", f.LiveCount("q"), 1)
+				f.wantEvents("arrived")
+				c.end(f, session)
+				want(f, "acknowledged and requeued", [2]int{session.acknowledged, session.requeued}, [2]int{c.acknowledged, c.requeued})
+				want(f, "messages with duplicates", len(f.RemoteStore.(*queueStore).duplicates), 0)
+			})
+		})
+	}
+}
+
+func TestSessionLost_RequeuesRedeliveryThatArrivedFirst(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		want(f, "acknowledgments", f.deliver(own(1), own(1)).acknowledged, 1)
-		want(f, "live", f.LiveCount("q"), 1)
-		f.wantEvents("arrived")
+		first, second := f.deliver(own(1)), f.deliver(own(1))
+		f.lose(first)
+		want(f, "acknowledged and requeued", [2]int{second.acknowledged, second.requeued}, [2]int{0, 1})
 	})
 }
 
