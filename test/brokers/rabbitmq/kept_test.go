@@ -30,11 +30,14 @@ func newYoungQueue(t *testing.T, server *live.RabbitMQ) (q *probedQueue, age fun
 // write publishes a message through the driver and returns the channel of its result.
 func (q *probedQueue) write(isKept bool) <-chan error {
 	q.Helper()
+	return q.send(&driver.Outgoing{Message: &message.Message{ID: uuid.New()}, IsKept: isKept})
+}
+
+// send addresses w to the queue, writes it and returns the channel of its result.
+func (q *probedQueue) send(w *driver.Outgoing) <-chan error {
+	q.Helper()
 	result := make(chan error, 1)
-	w := &driver.Outgoing{
-		Target: q.handle, Queue: "/queue/e/r", Message: &message.Message{ID: uuid.New()}, Meta: &message.Meta{Attempt: 1},
-		IsKept: isKept, Done: func(err error) { result <- err },
-	}
+	w.Target, w.Queue, w.Meta, w.Done = q.handle, "/queue/e/r", &message.Meta{Attempt: 1}, func(err error) { result <- err }
 	if err := q.conn.Encode(w); err != nil {
 		q.Fatal(err)
 	}
@@ -60,4 +63,20 @@ func TestNewQueue_TakesOnlyKeptMessages(t *testing.T) {
 	if n := q.depth("queue:e:r.dlq"); n != 0 {
 		t.Errorf("got the depth %d for the dead-letter queue, want an existing empty one", n)
 	}
+}
+
+// The crash leaves the queue without a leader, and the next driver knows only its marker, as after a restart of the router.
+func TestNewQueue_WithKeptMessageIsReplacedAfterCrash(t *testing.T) {
+	t.Parallel()
+	server := live.StartRabbitMQ(t)
+	q, _ := newYoungQueue(t, server)
+	if err := harness.Receive(t, "the result of a kept message", q.write(true)); err != nil {
+		t.Fatal(err)
+	}
+	server.Kill(t)
+	server.Start(t)
+	next := newProbedQueue(t, q.fixture, nil)
+	harness.Await(t, "the queue to take a kept message", func() bool {
+		return next.handle.Declare(t.Context(), driver.QueueSpec{Known: true}, "") == nil && <-next.write(true) == nil
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,7 +20,7 @@ func testGate(t *testing.T) (g *gate, wantForwarded func(want ...string)) {
 	t.Helper()
 	var mu sync.Mutex
 	var got []string
-	g = newGate(t.Context(), &sync.WaitGroup{}, &newQueues{}, func(o *outgoing) {
+	g = newGate(t.Context(), &sync.WaitGroup{}, &newQueues{epoch: new(atomic.Uint64)}, func(o *outgoing) {
 		mu.Lock()
 		defer mu.Unlock()
 		got = append(got, o.message.MessageId+"/"+o.key+"/"+o.message.Expiration)
@@ -112,9 +113,11 @@ func TestGate_KeptMessageAvoidsQueueThatMayBeBroken(t *testing.T) {
 		g, wantForwarded := testGate(t)
 		adopted, crashed, result := g.queues.add("adopted", true), g.queues.add("crashed", false), make(chan error, 1)
 		close(crashed.created)
-		close(crashed.suspect)
+		g.queues.epoch.Add(1)
 		g.write(&outgoing{key: "adopted", isKept: true})
 		g.write(&outgoing{key: "crashed", isKept: true, done: func(err error) { result <- err }})
+		<-crashed.needed
+		close(crashed.suspect)
 		if err := <-result; !errors.Is(err, errRecovering) {
 			t.Errorf("got %v, want %v", err, errRecovering)
 		}

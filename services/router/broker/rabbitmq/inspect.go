@@ -176,7 +176,7 @@ func (p *prober) reliableDepth(ctx context.Context, queue string) (messages, con
 		return int64(q.Messages), int64(q.Consumers), err
 	}
 	if tracked := p.newQueues.find(queue); tracked != nil {
-		if tracked.isWritten.Load() && (slow || tracked.isSuspect()) {
+		if tracked.isWritten.Load() && (slow || p.newQueues.isInterrupted(tracked)) {
 			err = errBusy
 		}
 		return 0, 0, p.Wrap("failed to inspect queue "+queue, err)

@@ -23,6 +23,9 @@ const (
 	// only after up to two 500 ms timer periods. After an earlier crash the queue restarts
 	// empty and never elects a leader, or does not start at all. See docs/decisions/0017.
 	durableAge = 1600 * time.Millisecond
+	// maxDeferral is how long a new queue of an execution keeps its marker and has no dead-letter queue, if it receives
+	// only kept messages. Most executions have ended by then.
+	maxDeferral = 10 * time.Second
 	// leaderTimeout is how long a new queue may ignore a request, or not be running, before it counts as leaderless.
 	leaderTimeout = 10 * time.Second
 )
@@ -42,25 +45,29 @@ func isNotRunning(err error, queue string) bool {
 // It is safe for concurrent use.
 type newQueues struct {
 	byName driverutil.Map[*newQueue]
+	epoch  *atomic.Uint64 // of the connection that declares queues
 }
 
 // newQueue tracks one newly created queue. A queue that is deleted and created again gets another
 // newQueue.
 type newQueue struct {
 	created   chan struct{} // closed once the broker has confirmed this router's creation of the queue
-	suspect   chan struct{} // closed if the broker may have crashed before durableAge
+	needed    chan struct{} // signaled when a message waits for the end of tracking
+	suspect   chan struct{} // closed while the queue is checked, because the broker may have crashed
 	done      chan struct{} // closed when tracking ends
 	closeDone sync.Once
-	isAdopted bool        // another router has created the queue
-	isWritten atomic.Bool // the queue may hold kept messages
-	// deferred names the dead-letter queue to declare before tracking ends, or is nil. The queue's lock in
-	// topology.declaring guards it.
-	deferred *names
+	epoch     uint64                // identifies the connection on which the queue was created or adopted
+	isAdopted bool                  // another router has created the queue
+	isWritten atomic.Bool           // the queue may hold kept messages
+	deferred  atomic.Pointer[names] // names the dead-letter queue to declare before tracking ends
 }
 
 // add starts tracking a queue, replacing an earlier creation with the same name.
 func (n *newQueues) add(name string, isAdopted bool) *newQueue {
-	q := &newQueue{created: make(chan struct{}), suspect: make(chan struct{}), done: make(chan struct{}), isAdopted: isAdopted}
+	q := &newQueue{
+		created: make(chan struct{}), needed: make(chan struct{}, 1), suspect: make(chan struct{}), done: make(chan struct{}),
+		epoch: n.epoch.Load(), isAdopted: isAdopted,
+	}
 	q.isWritten.Store(isAdopted)
 	n.byName.Store(name, q)
 	return q
@@ -80,7 +87,7 @@ func (n *newQueues) blocking(isKept bool, names ...string) *newQueue {
 	for _, name := range names {
 		switch q := n.byName.Get(name); {
 		case q == nil:
-		case isKept && q.isRunning():
+		case isKept && n.isRunning(q):
 			q.isWritten.Store(true)
 		default:
 			return q
@@ -94,8 +101,13 @@ func (n *newQueues) blocking(isKept bool, names ...string) *newQueue {
 func (n *newQueues) wait(ctx context.Context, isKept bool, names ...string) error {
 	for q := n.blocking(isKept, names...); q != nil; q = n.blocking(isKept, names...) {
 		var created <-chan struct{}
-		if isKept {
+		switch {
+		case isKept && !isClosed(q.created):
 			created = q.created
+		case isKept && n.isRunning(q):
+			continue
+		default:
+			driverutil.Signal(q.needed)
 		}
 		select {
 		case <-created:
@@ -111,8 +123,15 @@ func (n *newQueues) wait(ctx context.Context, isKept bool, names ...string) erro
 
 func (q *newQueue) isSuspect() bool { return isClosed(q.suspect) }
 
-// isRunning reports whether this router has created the queue and has seen no sign of a crash since.
-func (q *newQueue) isRunning() bool { return isClosed(q.created) && !q.isSuspect() }
+// isInterrupted reports whether the broker may have crashed since the tracking of q began.
+func (n *newQueues) isInterrupted(q *newQueue) bool {
+	return q.isSuspect() || q.epoch != n.epoch.Load()
+}
+
+// isRunning reports whether q is not nil, was created by this router, and cannot have been broken by a crash since.
+func (n *newQueues) isRunning(q *newQueue) bool {
+	return q != nil && isClosed(q.created) && !n.isInterrupted(q)
+}
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -139,7 +158,7 @@ func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
 }
 
 // markerSuffix completes the name of the exchange that marks a queue as holding at most kept messages. It exists from before
-// the queue's creation until the queue is durable, and during its deletion. Any router can therefore replace a marked
+// the queue's creation until before any other write, and during its deletion. Any router can therefore replace a marked
 // queue that a crash has broken; see watchNewQueue.
 const markerSuffix = ".new"
 
@@ -174,11 +193,10 @@ func (t *topology) adoptNewQueue(ctx context.Context, name string) error {
 	if t.newQueues.find(name) != nil {
 		return nil
 	}
-	epoch := t.links.control.Epoch.Load()
 	isMarked, err := t.onMarker(ctx, name, findMarker)
 	if isMarked {
 		q := t.newQueues.add(name, true)
-		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q, epoch) })
+		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q) })
 	}
 	return err
 }
@@ -191,20 +209,20 @@ func (t *topology) onUnresponsive(name string) {
 	})
 }
 
-// watchNewQueue tracks a new queue until it is durable or deleted. epoch identifies the connection
-// on which the queue was created or adopted. A queue that this router has created is left to its next owner when the
-// owner context ends.
-func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
+// watchNewQueue tracks a new queue until it is durable or deleted. A queue that must be checked is left to its next owner
+// when the owner context ends.
+func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue) {
 	defer t.newQueues.remove(name, q)
-	select {
-	case <-time.After(durableAge):
-	case <-q.done: // the queue was deleted
+	q.sleep(t.Ctx, durableAge, nil)
+	if q.deferred.Load() != nil {
+		q.sleep(t.Ctx, maxDeferral-durableAge, q.needed)
+	}
+	if isClosed(q.done) { // the queue was deleted
 		return
-	case <-t.Ctx.Done():
 	}
 	// A reply on the same connection proves that the broker has been running throughout.
 	err := t.links.manage(t.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && t.links.control.Epoch.Load() == epoch && t.releaseNewQueue(t.Ctx, name, q) == nil {
+	if err == nil && !t.newQueues.isInterrupted(q) && t.releaseNewQueue(t.Ctx, name, q) == nil {
 		return
 	}
 	close(q.suspect)
@@ -220,6 +238,23 @@ func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue
 	}
 }
 
+// sleep returns after d, when wake is signaled, or when tracking or ctx ends.
+func (q *newQueue) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
+	select {
+	case <-time.After(d):
+	case <-wake:
+	case <-q.done:
+	case <-ctx.Done():
+	}
+}
+
+// hasten ends the deferral of a tracked queue.
+func (n *newQueues) hasten(name string) {
+	if q := n.find(name); q != nil {
+		driverutil.Signal(q.needed)
+	}
+}
+
 // releaseNewQueue deletes a new queue if a crash has broken it. Otherwise it declares the deferred dead-letter queue and
 // deletes the marker.
 func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue) error {
@@ -232,9 +267,9 @@ func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue
 	if t.newQueues.find(name) != q { // the queue was deleted, and any marker belongs to a later creation
 		return nil
 	}
-	if q.deferred != nil {
+	if n := q.deferred.Load(); n != nil {
 		// A conflict is reported again when the router writes a dead letter.
-		if err := t.declareDead(ctx, *q.deferred); err != nil && protocol.CodeOf(err) != protocol.CodeConflict {
+		if err := t.declareDead(ctx, *n); err != nil && protocol.CodeOf(err) != protocol.CodeConflict {
 			return err
 		}
 	}
@@ -245,16 +280,16 @@ func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue
 	return nil
 }
 
-// deferDead postpones the declaration of a dead-letter queue until its main queue is durable, and reports whether it has
-// done so. Until then the main queue holds only kept messages, so the broker cannot lose one by dead-lettering it. A short
-// execution thus creates and deletes half as many queues.
+// deferDead postpones the declaration of a dead-letter queue until the tracking of its main queue ends, and reports whether
+// it has done so. Until then the main queue holds only kept messages, so the broker cannot lose one by dead-lettering it. A
+// short execution thus creates and deletes half as many queues and markers.
 func (t *topology) deferDead(n names) bool {
 	defer t.declaring.Lock(n.queue)()
 	q := t.newQueues.find(n.queue)
-	if q == nil || !q.isRunning() {
+	if !t.newQueues.isRunning(q) {
 		return false
 	}
-	q.deferred = &n
+	q.deferred.Store(&n)
 	return true
 }
 

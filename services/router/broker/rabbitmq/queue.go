@@ -62,6 +62,7 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 
 // DeclareDLQ creates the queue's dead-letter queue and binds it to the dead-letter exchange.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
+	s.b.topology.newQueues.hasten(s.queue)
 	return s.b.topology.declareDead(ctx, s.names)
 }
 
@@ -73,7 +74,13 @@ func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
 // Remove deletes the queue, its dead-letter queue and the holding queues for delays.
 func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 	return s.b.DeadLetters.Exclude(ctx, s.ledger, func() error {
-		return errors.Join(s.Trim(ctx, delays), s.b.topology.remove(ctx, s.dead))
+		t := s.b.topology
+		isDeferred := t.isDeadDeferred(s.names)
+		err := s.Trim(ctx, delays)
+		if isDeferred && t.newQueues.find(s.dead) == nil { // it exists only if an earlier Trim has left it, which is not worth a marker
+			return errors.Join(err, t.Wrap("failed to delete queue "+s.dead, t.sendDeletion(ctx, s.dead)))
+		}
+		return errors.Join(err, t.remove(ctx, s.dead))
 	})
 }
 
@@ -105,6 +112,7 @@ func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	if err != nil {
 		return err
 	}
+	s.b.topology.newQueues.hasten(s.queue) // the retries that return to it are not kept
 	return s.b.topology.declareHolding(ctx, s.names, queue, ms)
 }
 

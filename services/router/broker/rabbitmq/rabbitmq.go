@@ -68,6 +68,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.links.control.OnConnect = b.onControlConnect
 	b.prober = &prober{Base: &b.Base, links: b.links}
 	b.topology = &topology{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}
+	b.topology.newQueues.epoch = &b.links.control.Epoch
 	b.prober.newQueues, b.prober.declaring = &b.topology.newQueues, &b.topology.declaring
 	b.prober.onUnresponsive = b.topology.onUnresponsive
 	b.locks = &deadLetterLocks{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}

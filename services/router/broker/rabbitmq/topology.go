@@ -96,10 +96,12 @@ func (t *topology) declareDead(ctx context.Context, n names) error {
 // while another declaration is still creating it, and using it then closes the connection.
 func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Table) error {
 	defer t.declaring.Lock(name)()
-	if q := t.newQueues.find(name); q != nil && q.isSuspect() {
-		return t.Wrap("failed to declare queue "+name, errRecovering)
+	if q := t.newQueues.find(name); q != nil && t.newQueues.isInterrupted(q) {
+		driverutil.Signal(q.needed)
+		if q.isSuspect() {
+			return t.Wrap("failed to declare queue "+name, errRecovering)
+		}
 	}
-	epoch := t.links.control.Epoch.Load()
 	absent, err := t.isAbsent(ctx, name)
 	switch {
 	case err != nil:
@@ -117,7 +119,7 @@ func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Tabl
 			close(q.created)
 		}
 		// A declaration that fails may still have created the queue.
-		t.Running.Go(func() { t.watchNewQueue(ctx, name, q, epoch) })
+		t.Running.Go(func() { t.watchNewQueue(ctx, name, q) })
 		return err
 	}
 	err = t.sendDeclaration(ctx, name, args)
@@ -190,7 +192,7 @@ func (t *topology) remove(ctx context.Context, queues ...string) error {
 func (t *topology) removeQueue(ctx context.Context, name string) error {
 	defer t.declaring.Lock(name)()
 	q := t.newQueues.find(name)
-	if q == nil || !q.isRunning() { // otherwise it still has the marker of its creation
+	if !t.newQueues.isRunning(q) { // otherwise it still has the marker of its creation
 		absent, err := t.isAbsent(ctx, name)
 		if err == nil && !absent {
 			_, err = t.onMarker(ctx, name, createMarker)
@@ -199,18 +201,27 @@ func (t *topology) removeQueue(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	err := t.links.manage(ctx, func(ch *amqp.Channel) error {
-		_, err := ch.QueueDelete(name, false, false, false)
-		return err
-	})
-	if err != nil {
+	if err := t.sendDeletion(ctx, name); err != nil {
 		return err
 	}
 	if q != nil {
 		t.newQueues.remove(name, q)
 	}
-	_, err = t.onMarker(ctx, name, deleteMarker)
+	_, err := t.onMarker(ctx, name, deleteMarker)
 	return err
+}
+
+func (t *topology) sendDeletion(ctx context.Context, name string) error {
+	return t.links.manage(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDelete(name, false, false, false)
+		return err
+	})
+}
+
+// isDeadDeferred reports whether the declaration of the dead-letter queue of n is still postponed; see deferDead.
+func (t *topology) isDeadDeferred(n names) bool {
+	q := t.newQueues.find(n.queue)
+	return t.newQueues.isRunning(q) && q.deferred.Load() != nil
 }
 
 // reportConflict logs each queue's argument conflict once.
