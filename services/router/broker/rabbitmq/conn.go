@@ -47,11 +47,11 @@ func (s *shardConn) Queue(queue string) (driver.Queue, error) {
 	return &queueHandle{s.b, n}, err
 }
 
-// Encode converts w to an AMQP message and stores it in w.Encoded. It returns LIMIT_EXCEEDED if the
+// Encode converts w to an AMQP message and stores it in w.Encoded. It returns PAYLOAD_TOO_LARGE if the
 // headers are too large.
 func (s *shardConn) Encode(w *driver.Outgoing) error {
-	if size := headerSize(w.Message, w.Meta); w.Kind == driver.KindPublish && size > maxHeaders {
-		return headersTooLong(size)
+	if err := checkHeaders(w, s.b.layout.maxHeaders(w.Kind)); err != nil {
+		return err
 	}
 	p, err := s.b.layout.encodeOutgoing(w)
 	if err != nil {

@@ -81,9 +81,22 @@ func (c *consumeLoop) logChannelClose(err error) {
 	}
 }
 
-// isConsumerTimeout reports whether the broker closed a channel because of its consumer_timeout.
+var errOverdue = errors.New("a delivery was not acknowledged in time")
+
+// isConsumerTimeout reports whether the broker closed a channel or canceled a consumer because of its consumer_timeout.
 func isConsumerTimeout(err error) bool {
-	return isCode(err, amqp.PreconditionFailed) && strings.Contains(err.Error(), "timed out")
+	return errors.Is(err, errOverdue) || isCode(err, amqp.PreconditionFailed) && strings.Contains(err.Error(), "timed out")
+}
+
+// explainCancel adds the cause to errCanceled. The broker's notice has none.
+func (c *consumeLoop) explainCancel(ctx context.Context) error {
+	switch _, exists, err := c.b.prober.passive(ctx, c.handle.queue); {
+	case err != nil:
+		return errCanceled
+	case exists:
+		return fmt.Errorf("%w: %w", errCanceled, errOverdue)
+	}
+	return fmt.Errorf("%w: queue %s was deleted", errCanceled, c.handle.queue)
 }
 
 var errOtherConsumer = errors.New("the queue has another consumer")
@@ -159,5 +172,8 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected
 	c.sink.Lost(x)
+	if errors.Is(err, errCanceled) && x.unsettled() > 0 {
+		return c.explainCancel(ctx)
+	}
 	return err
 }

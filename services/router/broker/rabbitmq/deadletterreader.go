@@ -45,8 +45,21 @@ type deadLetterReader struct {
 // window is a channel with the dead letters that one consumer has received.
 type window struct {
 	ch        *amqp.Channel
+	canceled  chan string // not empty once the broker has canceled the consumer
 	unsettled int64
 	consuming bool // the consumer is active and has reached its prefetch limit
+}
+
+// isLost reports whether the broker may have requeued the window's dead letters. Since RabbitMQ 4.3, a consumer timeout does
+// that without closing the channel.
+func (w *window) isLost() bool { return w.ch.IsClosed() || len(w.canceled) > 0 }
+
+// checkHeld returns an error unless the broker still holds the window's dead letters for the reader.
+func (w *window) checkHeld() error {
+	if err := w.ch.Qos(0, 0, false); err != nil || !w.isLost() { // the reply follows any notice of a cancellation
+		return err
+	}
+	return errCanceled
 }
 
 // heldLetter locates an unsettled dead letter.
@@ -101,7 +114,7 @@ func (r *deadLetterReader) Unread(ctx context.Context) (n int64, err error) {
 	if err == nil && ready+consumers == 0 {
 		_, exists, err = r.b.prober.passive(ctx, r.n.dead)
 	}
-	if err == nil && (!exists || r.ch.IsClosed() || slices.ContainsFunc(r.windows, func(w *window) bool { return w.ch.IsClosed() })) {
+	if err == nil && (!exists || r.ch.IsClosed() || slices.ContainsFunc(r.windows, (*window).isLost)) {
 		err = amqp.ErrClosed
 	}
 	r.ready = ready
@@ -177,6 +190,14 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 		if !r.isDuplicate(d) {
 			return d, nil
 		}
+		// If the broker has requeued the first copy, d is that copy.
+		if first, isHeld := r.held[r.seen[seenKey{d.Message.ID, d.Meta.Generation}].tag]; isHeld {
+			hung := r.abortIfHung(r.conn)
+			err := first.window.checkHeld()
+			if hung.Stop(); err != nil {
+				return nil, r.wrap(err)
+			}
+		}
 		if err := r.Settle(ctx, []*driver.Delivery{d}); err != nil {
 			return nil, err
 		}
@@ -234,7 +255,7 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 	if err != nil {
 		return err
 	}
-	w := &window{ch: ch}
+	w := &window{ch: ch, canceled: ch.NotifyCancel(make(chan string, n+1))} // each delivery can cause a notice
 	r.windows = append(r.windows, w)
 	deliveries, err := r.b.startBrowsing(ch, r.n.dead, n)
 	if err != nil {
@@ -272,6 +293,9 @@ func (r *deadLetterReader) receive(ctx context.Context, n int64, f func(*amqp.De
 func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) error {
 	if len(all) == 0 {
 		return nil
+	}
+	if slices.ContainsFunc(r.windows, (*window).isLost) { // the broker would ignore the acknowledgments
+		return r.b.Wrap("failed to remove dead letters from "+r.n.dead, amqp.ErrClosed)
 	}
 	hung := r.abortIfHung(r.conn)
 	defer hung.Stop()

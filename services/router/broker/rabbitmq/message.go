@@ -24,20 +24,36 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// All headers and properties of a message must fit in one 128 KiB AMQP frame. A publish may use
-// maxHeaders bytes, which leaves space for retry state. The copy written for a retry or dead letter
-// may use maxCopyHeaders bytes, since external messages (written by a program other than Waybill)
-// can exceed maxHeaders.
+// All headers and properties of a message must fit in one AMQP frame, or RabbitMQ closes the connection.
 const (
-	maxHeaders     = 96 << 10
-	maxCopyHeaders = 125 << 10
-	headerOverhead = 6 // bytes per header in addition to its name and value
+	defaultFrameSize = 128 << 10
+	frameReserve     = 3 << 10 // for the properties and for the headers that headerSize omits
+	headerOverhead   = 6       // bytes per header in addition to its name and value
 )
+
+// maxHeaders returns the limit of headerSize. A publish leaves a quarter of the frame for retry state. The copy written for
+// a retry or dead letter may use all of it, since external messages (written by a program other than Waybill) can exceed the
+// limit of a publish.
+func (l *layout) maxHeaders(kind driver.Kind) int {
+	frame := cmp.Or(int(l.frameSize.Load()), defaultFrameSize)
+	if kind == driver.KindPublish {
+		return min(frame/4*3, frame-frameReserve)
+	}
+	return frame - frameReserve
+}
+
+// checkHeaders returns PAYLOAD_TOO_LARGE if the headers of w exceed limit.
+func checkHeaders(w *driver.Outgoing, limit int) error {
+	if size := headerSize(w.Message, w.Meta); size > limit {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "headers of %d bytes exceed the %d bytes that RabbitMQ's frame_max leaves for them; move data into the payload", size, limit)
+	}
+	return nil
+}
 
 // encodeOutgoing converts a message to its AMQP form, with the headers that depend on its destination.
 func (l *layout) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 	p, err := encodeMessage(w.Message, w.Meta)
-	if err != nil {
+	if err := cmp.Or(err, checkHeaders(w, l.maxHeaders(driver.KindRetry))); err != nil {
 		return p, err
 	}
 	if w.Copy > 0 {
@@ -49,8 +65,8 @@ func (l *layout) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 	if w.Kind == driver.KindDeadLetter {
 		p.Headers[driverutil.HeaderQueue] = w.Queue
 	}
-	if w.Kind != driver.KindPublish || w.KeepOrder || w.Spec.MaxPriority == 0 {
-		l.capPriority(&p)
+	if p.Priority = l.brokerPriority(w); p.Priority != w.Message.Priority {
+		p.Headers[protocol.HeaderPriority] = int64(w.Message.Priority)
 	}
 	return p, nil
 }
@@ -60,12 +76,9 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 	h := make(amqp.Table, len(m.Headers)+6)
 	for name, values := range m.Headers {
 		if len(name) > 255 {
-			return amqp.Publishing{}, protocol.Errorf(protocol.CodeLimitExceeded, "header name is %d bytes long; RabbitMQ allows at most 255", len(name))
+			return amqp.Publishing{}, protocol.Errorf(protocol.CodePayloadTooLarge, "header name is %d bytes long; RabbitMQ allows at most 255", len(name))
 		}
 		h[name] = values[0]
-	}
-	if size := headerSize(m, meta); size > maxCopyHeaders {
-		return amqp.Publishing{}, headersTooLong(size)
 	}
 	h[protocol.HeaderAttempt], h[driverutil.HeaderPublished] = int64(meta.Attempt), m.PublishedAt
 	h[driverutil.HeaderChecksum] = driverutil.Checksum(m.Body)
@@ -93,22 +106,27 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 	}
 	return amqp.Publishing{
 		Headers: h, Body: m.Body, MessageId: m.ID.String(),
-		DeliveryMode: amqp.Persistent, Priority: m.Priority, Timestamp: time.Unix(0, m.PublishedAt),
+		DeliveryMode: amqp.Persistent, Timestamp: time.Unix(0, m.PublishedAt),
 		ContentType: contentType(m.Headers), CorrelationId: shortString(headerString(h[protocol.HeaderCorrelation])),
 	}, nil
 }
 
-// highPriority is the lowest priority at which a message overtakes others in a quorum queue, since
-// RabbitMQ 4.
+// highPriority is the lowest priority at which a message overtakes others in a quorum queue of RabbitMQ 4.0 to 4.2.
 const highPriority = 5
 
-// capPriority keeps a message from overtaking others in a queue without priorities. The real
-// priority is kept in a header.
-func (l *layout) capPriority(p *amqp.Publishing) {
-	if l.isVersion4.Load() && p.Priority >= highPriority {
-		p.Headers[protocol.HeaderPriority] = int64(p.Priority)
-		p.Priority = highPriority - 1
+// brokerPriority returns the priority by which RabbitMQ orders w. Since RabbitMQ 4, quorum queues order by priority too, so
+// only the messages of a priority queue have one. A retry must not overtake others in its holding queue, whose messages
+// expire only at its head.
+func (l *layout) brokerPriority(w *driver.Outgoing) uint8 {
+	switch {
+	case !l.isVersion4.Load():
+		return w.Message.Priority
+	case w.KeepOrder || w.Spec.MaxPriority == 0 || w.Kind == driver.KindDeadLetter:
+		return 0
+	case w.Kind == driver.KindRetry:
+		return min(w.Message.Priority, highPriority-1)
 	}
+	return w.Message.Priority
 }
 
 // headerSize returns the size in bytes of a message's headers, including those that Waybill adds.
@@ -118,10 +136,6 @@ func headerSize(m *message.Message, meta *message.Meta) int {
 		size += len(name) + len(values[0]) + headerOverhead
 	}
 	return size
-}
-
-func headersTooLong(size int) error {
-	return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes exceed RabbitMQ's limit", size)
 }
 
 // contentType returns the publisher's content type, for programs that consume the queue directly.

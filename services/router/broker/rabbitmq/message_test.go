@@ -37,30 +37,39 @@ func TestCodec_RoundTrip(t *testing.T) {
 	}
 }
 
-func TestEncode_CapsPriorityUnlessPublishedToPriorityQueue(t *testing.T) {
+func TestEncode_SendsPriorityOnlyToPriorityQueue(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		kind      driver.Kind
-		max       uint8
-		keepOrder bool
-		want      uint8
-	}{{driver.KindPublish, 10, false, 200}, {driver.KindPublish, 10, true, 4}, {driver.KindPublish, 0, false, 4}, {driver.KindRetry, 10, false, 4}} {
+		kind                 driver.Kind
+		max                  uint8
+		keepOrder            bool
+		priority, wantOnAMQP uint8
+	}{
+		{driver.KindPublish, 10, false, 200, 200}, {driver.KindPublish, 10, true, 200, 0}, {driver.KindPublish, 10, true, 1, 0},
+		{driver.KindPublish, 0, false, 200, 0}, {driver.KindPublish, 0, false, 2, 0},
+		{driver.KindRetry, 10, false, 200, 4}, {driver.KindRetry, 0, false, 2, 0}, {driver.KindDeadLetter, 10, false, 2, 0},
+	} {
 		w := drivertest.Sample()
-		w.Kind, w.Spec.MaxPriority, w.KeepOrder = c.kind, c.max, c.keepOrder
-		if got := deliveryOf(t, w).Priority; got != c.want {
-			t.Errorf("%+v: got priority %d", c, got)
+		w.Kind, w.Spec.MaxPriority, w.KeepOrder, w.Message.Priority = c.kind, c.max, c.keepOrder, c.priority
+		d := deliveryOf(t, w)
+		if decoded := decode(d, "/queue/e/r").Message.Priority; d.Priority != c.wantOnAMQP || decoded != c.priority {
+			t.Errorf("%+v: got priority %d on the broker and %d after decoding", c, d.Priority, decoded)
 		}
 	}
 }
 
 func TestEncode_LeavesSpaceForRetryState(t *testing.T) {
 	t.Parallel()
-	conn := &shardConn{b: &Broker{layout: &layout{}}}
 	for _, c := range []struct {
-		kind driver.Kind
-		size int
-		want protocol.Code
-	}{{driver.KindPublish, maxHeaders, protocol.CodeLimitExceeded}, {driver.KindRetry, maxHeaders, ""}, {driver.KindRetry, maxCopyHeaders, protocol.CodeLimitExceeded}} {
+		kind        driver.Kind
+		frame, size int
+		want        protocol.Code
+	}{
+		{driver.KindPublish, 0, 96 << 10, protocol.CodePayloadTooLarge}, {driver.KindRetry, 0, 96 << 10, ""}, {driver.KindRetry, 0, 125 << 10, protocol.CodePayloadTooLarge},
+		{driver.KindPublish, 8 << 10, 4 << 10, ""}, {driver.KindPublish, 8 << 10, 8 << 10, protocol.CodePayloadTooLarge},
+	} {
+		conn := &shardConn{b: &Broker{layout: &layout{}}}
+		conn.b.layout.frameSize.Store(int64(c.frame))
 		w := drivertest.Sample()
 		w.Kind, w.Message.Headers["Large"] = c.kind, []string{strings.Repeat("x", c.size)}
 		if err := conn.Encode(w); protocol.CodeOf(err) != c.want {

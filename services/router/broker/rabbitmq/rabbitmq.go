@@ -79,10 +79,15 @@ func New(c driver.Config) (driver.Driver, error) {
 	return b, nil
 }
 
-// onControlConnect records the broker's version, which an upgrade can change while the router runs.
+// tested includes 4.3 and 4.4, whose differences from 4.2 the tests imitate with a proxy.
+var tested = driverutil.Tested{Oldest: "3.10", Newest: "4.4"}
+
+// onControlConnect records the broker's version and frame size, which a restart can change while the router runs.
 func (b *Broker) onControlConnect(conn *connection) {
 	major, _ := driverutil.ParseVersion(conn.version())
 	b.layout.isVersion4.Store(major >= 4)
+	b.layout.frameSize.Store(int64(conn.Config.FrameSize))
+	b.SetVersion(conn.version(), tested)
 	b.links.control.onConnect(conn)
 }
 
@@ -119,7 +124,9 @@ func (b *Broker) Info() driver.Info {
 // Health reports whether the broker is reachable and accepts publishes, and lists the current
 // warnings.
 func (b *Broker) Health() driver.Health {
-	return driver.Health{PublishErr: b.Unavailable(), QueryErr: b.links.control.unreachable(), Warnings: b.Warnings()}
+	h := b.NewHealth(b.links.control.unreachable())
+	h.PublishErr = b.Unavailable()
+	return h
 }
 
 // Open connects to the broker and keeps the connections open until Close. It returns FORBIDDEN if the user lacks a

@@ -3,6 +3,7 @@
 package rabbitmq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ type session struct {
 	window       int                // the requested limit of unsettled messages
 	maxUnsettled int                // the limit that applies until the deliveries of canceled consumers are settled
 	incoming     chan amqp.Delivery // deliveries from all consumers
+	canceled     chan string        // the tags of the consumers that the broker has canceled
 	done         chan struct{}
 	forwarders   sync.WaitGroup
 	initialBatch int // number of initial messages to deliver as one batch, so that priorities apply
@@ -71,10 +73,19 @@ type settlement struct {
 	done    func(written bool) // reports whether it was written to the channel
 }
 
+// maxCancelNotices exceeds the notices that arrive while a session ends. A further one would stall the connection for 5 s.
+const maxCancelNotices = 4 * maxConsumers
+
+// errCanceled ends a session when the broker cancels any of its consumers, even one that the session is canceling itself.
+// That follows the deletion of the queue and, since RabbitMQ 4.3, a consumer timeout. The broker then requeues only the
+// overdue deliveries without naming them, so the session closes its channel to requeue all.
+var errCanceled = errors.New("the broker canceled a consumer")
+
 func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
 	return &session{
 		c: c, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
 		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]driver.Delivery), wake: make(chan struct{}, 1),
+		canceled: ch.NotifyCancel(make(chan string, maxCancelNotices)),
 	}
 }
 
@@ -123,8 +134,11 @@ func (x *session) run(ctx context.Context) error {
 		select {
 		case d := <-x.incoming:
 			x.deliver(d)
-		case <-x.lastConsumerDone():
-			return closeReason(closed, fmt.Errorf("the broker canceled the consumer of %s because the queue was deleted", x.c.handle.queue))
+		case _, isOpen := <-x.canceled:
+			if !isOpen {
+				return closeReason(closed, amqp.ErrClosed)
+			}
+			return cmp.Or(x.shutdown(), errCanceled)
 		case <-x.wake:
 			if err := x.adjust(); err != nil { // adjust first, so that requeued messages are not redelivered immediately
 				return closeReason(closed, err)
@@ -149,14 +163,6 @@ func (x *session) run(ctx context.Context) error {
 			return x.shutdown()
 		}
 	}
-}
-
-// lastConsumerDone returns the done channel of the newest consumer, or nil.
-func (x *session) lastConsumerDone() <-chan struct{} {
-	if len(x.consumers) == 0 {
-		return nil
-	}
-	return x.consumers[len(x.consumers)-1].done
 }
 
 // closeReason returns the reason the channel closed, or err if it is still open.
@@ -360,7 +366,9 @@ func (x *session) deliver(d amqp.Delivery) {
 		d := <-x.incoming
 		batch = append(batch, x.track(&d))
 	}
-	x.c.sink.Arrived(x, batch)
+	if len(x.canceled) == 0 { // otherwise the session is about to end, and the batch may repeat its deliveries
+		x.c.sink.Arrived(x, batch)
+	}
 }
 
 func (x *session) track(d *amqp.Delivery) driver.Delivery {
@@ -470,7 +478,7 @@ func (x *session) settleAll(all []settlement) error {
 	for _, s := range all {
 		if s.requeue {
 			x.rejected = true
-			errs = append(errs, x.ch.Reject(s.tag, true))
+			errs = append(errs, x.ch.Nack(s.tag, false, true)) // RabbitMQ 4.3 counts basic.reject as a failed delivery
 		} else {
 			single = append(single, s.tag)
 		}
