@@ -7,10 +7,13 @@ import (
 	"errors"
 	"math"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -20,6 +23,9 @@ const (
 	// only after up to two 500 ms timer periods. After an earlier crash the queue restarts
 	// empty and never elects a leader, or does not start at all. See docs/decisions/0017.
 	durableAge = 1600 * time.Millisecond
+	// maxDeferral is how long a new queue of an execution keeps its marker and has no dead-letter queue, if it receives
+	// only kept messages. Most executions have ended by then.
+	maxDeferral = 10 * time.Second
 	// leaderTimeout is how long a new queue may ignore a request, or not be running, before it counts as leaderless.
 	leaderTimeout = 10 * time.Second
 )
@@ -35,46 +41,76 @@ func isNotRunning(err error, queue string) bool {
 }
 
 // newQueues tracks the quorum queues that a router has created and that are not yet known
-// to be durable. The router writes no messages to them. It is safe for concurrent use.
+// to be durable. The router writes only kept messages to them, which the mesh writes again if the broker loses them.
+// It is safe for concurrent use.
 type newQueues struct {
 	byName driverutil.Map[*newQueue]
+	epoch  *atomic.Uint64 // of the connection that declares queues
 }
 
 // newQueue tracks one newly created queue. A queue that is deleted and created again gets another
 // newQueue.
 type newQueue struct {
-	suspect   chan struct{} // closed if the broker may have crashed before durableAge
+	created   chan struct{} // closed once the broker has confirmed this router's creation of the queue
+	needed    chan struct{} // signaled when a message waits for the end of tracking
+	suspect   chan struct{} // closed while the queue is checked, because the broker may have crashed
 	done      chan struct{} // closed when tracking ends
-	isAdopted bool          // another router has created the queue
+	closeDone sync.Once
+	epoch     uint64                // identifies the connection on which the queue was created or adopted
+	isAdopted bool                  // another router has created the queue
+	isWritten atomic.Bool           // the queue may hold kept messages
+	deferred  atomic.Pointer[names] // names the dead-letter queue to declare before tracking ends
 }
 
 // add starts tracking a queue, replacing an earlier creation with the same name.
-func (n *newQueues) add(name string) *newQueue {
-	q := &newQueue{suspect: make(chan struct{}), done: make(chan struct{})}
+func (n *newQueues) add(name string, isAdopted bool) *newQueue {
+	q := &newQueue{
+		created: make(chan struct{}), needed: make(chan struct{}, 1), suspect: make(chan struct{}), done: make(chan struct{}),
+		epoch: n.epoch.Load(), isAdopted: isAdopted,
+	}
+	q.isWritten.Store(isAdopted)
 	n.byName.Store(name, q)
 	return q
 }
 
 func (n *newQueues) remove(name string, q *newQueue) {
 	n.byName.CompareAndDelete(name, q)
-	close(q.done)
+	q.closeDone.Do(func() { close(q.done) })
 }
 
-// find returns the first of the named queues that is tracked, or nil.
-func (n *newQueues) find(names ...string) *newQueue {
+// find returns the named queue if it is tracked, or nil.
+func (n *newQueues) find(name string) *newQueue { return n.byName.Get(name) }
+
+// blocking returns the first of the named queues that cannot receive a message yet, or nil. A kept message needs only a
+// queue that is known to run, because a write to a queue without a leader stalls its channel.
+func (n *newQueues) blocking(isKept bool, names ...string) *newQueue {
 	for _, name := range names {
-		if q := n.byName.Get(name); q != nil {
+		switch q := n.byName.Get(name); {
+		case q == nil:
+		case isKept && n.isRunning(q):
+			q.isWritten.Store(true)
+		default:
 			return q
 		}
 	}
 	return nil
 }
 
-// wait blocks until none of the named queues is tracked. It returns errRecovering if the broker may
+// wait blocks until all of the named queues can receive a message. It returns errRecovering if the broker may
 // have crashed before one of them became durable.
-func (n *newQueues) wait(ctx context.Context, names ...string) error {
-	for q := n.find(names...); q != nil; q = n.find(names...) {
+func (n *newQueues) wait(ctx context.Context, isKept bool, names ...string) error {
+	for q := n.blocking(isKept, names...); q != nil; q = n.blocking(isKept, names...) {
+		var created <-chan struct{}
+		switch {
+		case isKept && !isClosed(q.created):
+			created = q.created
+		case isKept && n.isRunning(q):
+			continue
+		default:
+			driverutil.Signal(q.needed)
+		}
 		select {
+		case <-created:
 		case <-q.done:
 		case <-q.suspect:
 			return errRecovering
@@ -85,9 +121,21 @@ func (n *newQueues) wait(ctx context.Context, names ...string) error {
 	return nil
 }
 
-func (q *newQueue) isSuspect() bool {
+func (q *newQueue) isSuspect() bool { return isClosed(q.suspect) }
+
+// isInterrupted reports whether the broker may have crashed since the tracking of q began.
+func (n *newQueues) isInterrupted(q *newQueue) bool {
+	return q.isSuspect() || q.epoch != n.epoch.Load()
+}
+
+// isRunning reports whether q is not nil, was created by this router, and cannot have been broken by a crash since.
+func (n *newQueues) isRunning(q *newQueue) bool {
+	return q != nil && isClosed(q.created) && !n.isInterrupted(q)
+}
+
+func isClosed(c <-chan struct{}) bool {
 	select {
-	case <-q.suspect:
+	case <-c:
 		return true
 	default:
 		return false
@@ -96,9 +144,6 @@ func (q *newQueue) isSuspect() bool {
 
 // isAbsent reports whether declaring the queue would create it.
 func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
-	if q := t.newQueues.find(name); q != nil && q.isSuspect() {
-		return false, errRecovering
-	}
 	err := t.links.manage(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
 		return err
@@ -112,8 +157,8 @@ func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
 	return false, err
 }
 
-// markerSuffix completes the name of the exchange that marks a queue as holding nothing of value. It exists from before the
-// queue's creation until before its first write, and during its deletion. Any router can therefore replace a marked
+// markerSuffix completes the name of the exchange that marks a queue as holding at most kept messages. It exists from before
+// the queue's creation until before any other write, and during its deletion. Any router can therefore replace a marked
 // queue that a crash has broken; see watchNewQueue.
 const markerSuffix = ".new"
 
@@ -148,12 +193,10 @@ func (t *topology) adoptNewQueue(ctx context.Context, name string) error {
 	if t.newQueues.find(name) != nil {
 		return nil
 	}
-	epoch := t.links.control.Epoch.Load()
 	isMarked, err := t.onMarker(ctx, name, findMarker)
 	if isMarked {
-		q := t.newQueues.add(name)
-		q.isAdopted = true
-		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q, epoch) })
+		q := t.newQueues.add(name, true)
+		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q) })
 	}
 	return err
 }
@@ -166,15 +209,20 @@ func (t *topology) onUnresponsive(name string) {
 	})
 }
 
-// watchNewQueue tracks a new queue until it is durable or deleted. epoch identifies the connection
-// on which the queue was created or adopted. A queue that this router has created is left to its next owner when the
-// owner context ends.
-func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
+// watchNewQueue tracks a new queue until it is durable or deleted. A queue that must be checked is left to its next owner
+// when the owner context ends.
+func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue) {
 	defer t.newQueues.remove(name, q)
-	driverutil.Sleep(t.Ctx, durableAge)
+	q.sleep(t.Ctx, durableAge, nil)
+	if q.deferred.Load() != nil {
+		q.sleep(t.Ctx, maxDeferral-durableAge, q.needed)
+	}
+	if isClosed(q.done) { // the queue was deleted
+		return
+	}
 	// A reply on the same connection proves that the broker has been running throughout.
 	err := t.links.manage(t.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && t.links.control.Epoch.Load() == epoch && t.releaseNewQueue(t.Ctx, name, q) == nil {
+	if err == nil && !t.newQueues.isInterrupted(q) && t.releaseNewQueue(t.Ctx, name, q) == nil {
 		return
 	}
 	close(q.suspect)
@@ -190,7 +238,25 @@ func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue
 	}
 }
 
-// releaseNewQueue deletes a new queue if a crash has broken it, and then its marker.
+// sleep returns after d, when wake is signaled, or when tracking or ctx ends.
+func (q *newQueue) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
+	select {
+	case <-time.After(d):
+	case <-wake:
+	case <-q.done:
+	case <-ctx.Done():
+	}
+}
+
+// hasten ends the deferral of a tracked queue.
+func (n *newQueues) hasten(name string) {
+	if q := n.find(name); q != nil {
+		driverutil.Signal(q.needed)
+	}
+}
+
+// releaseNewQueue deletes a new queue if a crash has broken it. Otherwise it declares the deferred dead-letter queue and
+// deletes the marker.
 func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue) error {
 	if q.isAdopted || q.isSuspect() {
 		if err := t.deleteIfLeaderless(ctx, name, q); err != nil {
@@ -198,16 +264,41 @@ func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue
 		}
 	}
 	defer t.declaring.Lock(name)()
-	if t.newQueues.find(name) != q { // the marker belongs to a later creation
+	if t.newQueues.find(name) != q { // the queue was deleted, and any marker belongs to a later creation
 		return nil
 	}
-	_, err := t.onMarker(ctx, name, deleteMarker)
-	return err
+	if n := q.deferred.Load(); n != nil {
+		// A conflict is reported again when the router writes a dead letter.
+		if err := t.declareDead(ctx, *n); err != nil && protocol.CodeOf(err) != protocol.CodeConflict {
+			return err
+		}
+	}
+	if _, err := t.onMarker(ctx, name, deleteMarker); err != nil {
+		return err
+	}
+	t.newQueues.remove(name, q)
+	return nil
+}
+
+// deferDead postpones the declaration of a dead-letter queue until the tracking of its main queue ends, and reports whether
+// it has done so. Until then the main queue holds only kept messages, so the broker cannot lose one by dead-lettering it. A
+// short execution thus creates and deletes half as many queues and markers.
+func (t *topology) deferDead(n names) bool {
+	defer t.declaring.Lock(n.queue)()
+	q := t.newQueues.find(n.queue)
+	if !t.newQueues.isRunning(q) {
+		return false
+	}
+	q.deferred.Store(&n)
+	return true
 }
 
 // deleteIfLeaderless deletes a new queue that a broker crash has left empty and without a
-// leader. Its next use creates it again. No confirmed message is lost, because no router has written to it.
+// leader. Its next use creates it again. The mesh writes the messages that it has confirmed again.
 func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
+	if state, _, err := t.prober.passive(owner, name); err != nil || state.Messages > 0 {
+		return err // askLeader would take a message out of its order
+	}
 	if leaderless, err := t.isLeaderless(owner, name); err != nil || !leaderless {
 		return err
 	}
