@@ -19,12 +19,13 @@ SOAK_OVERLOAD ?= 10m
 # The duration of the pipeline load in soak-scale. It needs about ten minutes for a result.
 SOAK_PIPELINES ?= 14m
 
-SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-leftovers soak-loss \
+SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-leftovers \
 	soak-rabbitmq soak-rabbitmq-setups soak-artemis soak-pulsar
 
 SOAKTEST   = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
 KILLTEST   = WAYBILL_KILLS=$(SOAK_KILLS) $(SOAKTEST)
 SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers/mixed -run TestJoins_GiveExactSumsAcrossKills
+SOAK_LOSS  = WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestRuns_SurviveDeletedQueuesAndKills
 # The package of each durable external broker has these tests.
 SOAK_BROKER_TESTS := TestDriver|TestConformance_MeshDelay|TestLargeHeadOfLine|TestRedriveTask
 
@@ -76,14 +77,13 @@ soak-scale:
 
 soak-leftovers:
 	WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestShortRuns_LeaveNothingOnBrokerAcrossKills
-
-soak-loss:
-	WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestRuns_SurviveDeletedQueuesAndKills
+	$(SOAK_LOSS)/pulsar
 
 soak-rabbitmq:
 	$(SOAKTEST) ./test/brokers/rabbitmq -run '^TestSoak|$(SOAK_BROKER_TESTS)'
 	$(KILLTEST) ./test/faults/chaos -run 'TestRabbitMQ_BrokerKill|TestRabbitMQMeshDelay'
 	$(SOAK_JOINS)/rabbitmq
+	$(SOAK_LOSS)/rabbitmq
 
 soak-rabbitmq-setups: RACE =
 soak-rabbitmq-setups:
@@ -95,6 +95,7 @@ soak-artemis:
 	$(SOAKTEST) ./test/brokers/artemis -run '^TestSoak|$(SOAK_BROKER_TESTS)|TestHardened|TestConnectionCut_Repeated'
 	$(KILLTEST) ./test/brokers/artemis -run TestBrokerKill
 	$(SOAK_JOINS)/artemis
+	$(SOAK_LOSS)/artemis
 
 soak-pulsar:
 	$(SOAKTEST) ./test/brokers/pulsar -run '$(SOAK_BROKER_TESTS)|TestHardened|TestBackpressure|TestMeshKill|TestServiceKill'
