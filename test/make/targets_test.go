@@ -99,7 +99,7 @@ func testFiles(t *testing.T) (files []string) {
 // testCommand is a `go test` command of a make target.
 type testCommand struct {
 	packages, tags []string
-	run, skip      string
+	run, skip      *regexp.Regexp // nil without the flag
 	isSoak         bool
 }
 
@@ -114,9 +114,10 @@ func parseCommands(output string) (commands []testCommand) {
 		for arg := range strings.FieldsSeq(args) {
 			switch arg = strings.Trim(arg, "'"); {
 			case previous == "-run":
-				c.run = arg
+				topLevel, _, _ := strings.Cut(arg, "/")
+				c.run = regexp.MustCompile(topLevel)
 			case previous == "-skip":
-				c.skip = arg
+				c.skip = regexp.MustCompile(arg)
 			case previous == "-tags":
 				c.tags = strings.Split(arg, ",")
 			case strings.HasPrefix(arg, "./"):
@@ -149,6 +150,5 @@ func (c testCommand) compiles(t *testing.T, file string) bool {
 
 // selects reports whether the command runs the top-level test, or some of its subtests.
 func (c testCommand) selects(name string) bool {
-	run, _, _ := strings.Cut(c.run, "/")
-	return regexp.MustCompile(run).MatchString(name) && (c.skip == "" || !regexp.MustCompile(c.skip).MatchString(name))
+	return (c.run == nil || c.run.MatchString(name)) && (c.skip == nil || !c.skip.MatchString(name))
 }

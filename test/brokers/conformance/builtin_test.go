@@ -15,5 +15,5 @@ func TestBuiltin(t *testing.T) {
 	t.Parallel()
 	b := builtin.New(protocol.DurabilityFsync, nil)
 	newTarget := func() brokertest.Target { return Start(t, Options{}).Target(b.Name(), b.Capabilities()) }
-	brokertest.RunOnTwoMeshes(t, newTarget(), newTarget())
+	brokertest.RunOnMeshes(t, newTarget(), newTarget(), newTarget(), newTarget())
 }
