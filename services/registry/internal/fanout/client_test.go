@@ -80,6 +80,16 @@ func TestValidate_NeedsTheConsentOfEveryShard(t *testing.T) {
 	registrytest.WantError(t, err, protocol.CodeUnsupported, "no priorities")
 }
 
+func TestCheckRoutes_NeedsReplyOnlyForRestrictedUser(t *testing.T) {
+	c, _ := newClient(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	restricted, subs := wire.Restrictions{Applications: []string{"shop"}}, []wire.Subscription{{Queue: "/queue/billing-1/shop.r"}}
+	registrytest.NoError(t, c.CheckRoutes(t.Context(), subs, wire.Restrictions{}))
+	registrytest.NoError(t, c.CheckRoutes(t.Context(), []wire.Subscription{{Queue: queueOn(0)}}, restricted))
+	registrytest.WantError(t, c.CheckRoutes(ctx, subs, restricted), protocol.CodeUnavailable, "has not confirmed")
+}
+
 func TestValidate_ChecksRoutePrioritiesOnEveryShard(t *testing.T) {
 	c, env := newClient(t)
 	shards := []string{"router-00", "router-01", "router-02", "router-03"}

@@ -42,14 +42,20 @@ const routeCheckTimeout = 250 * time.Millisecond
 
 // CheckRoutes returns LIMIT_EXCEEDED if the subscriptions would give an execution too many routes, and FORBIDDEN if
 // the request's user may not use the execution. Unlike Validate, it skips the shards that do not reply, because
-// workers can register while no router runs.
-func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription) error {
+// workers can register while no router runs. A restricted user gets UNAVAILABLE instead, because only the shard knows
+// who owns an execution.
+func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription, r wire.Restrictions) error {
+	subs = slices.DeleteFunc(slices.Clone(subs), func(sub wire.Subscription) bool {
+		_, isInAll := scope.RouteOfAllExecutions(sub.Queue)
+		return isInAll || scope.ExecutionOf(sub.Queue) == ""
+	})
+	if !r.IsZero() {
+		_, err := c.Validate(ctx, subs)
+		return err
+	}
 	byShard := make(map[string][]wire.Subscription)
 	for i := range subs {
 		queue := subs[i].Queue
-		if _, isInAll := scope.RouteOfAllExecutions(queue); isInAll || scope.ExecutionOf(queue) == "" {
-			continue
-		}
 		total, err := c.shardCount(ctx)
 		if total == 0 {
 			return err

@@ -301,7 +301,7 @@ func (d *Directory) validateWorker(ctx context.Context, w *wire.Worker, changed 
 		return sub.Kind == protocol.KindListen || !sub.Since.Equal(changed)
 	})
 	if !d.config.Current().HasRemoteBrokers() {
-		return nil, d.shards.CheckRoutes(ctx, subs)
+		return nil, d.shards.CheckRoutes(ctx, subs, w.Restrictions)
 	}
 	return d.shards.Validate(ctx, subs)
 }
