@@ -13,7 +13,7 @@ import (
 )
 
 type brokerCmd struct {
-	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their server version, state and message counts."`
+	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their version, state and backlog."`
 	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker."`
 	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a broker that has been drained and is empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
