@@ -25,7 +25,11 @@ services:
     image: apache/artemis:2.58.0
     profiles: [artemis]
     entrypoint: [sh, -ec]
-    command: ["ARTEMIS_PASSWORD=$$(cat /etc/waybill-broker/password) exec /docker-run.sh run"]
+    # A volume that an image before 2.50 has created refers to that image's installation directory.
+    command:
+      - |
+        [ ! -f etc/artemis.profile ] || sed -i 's|/opt/activemq-artemis|/opt/artemis|' etc/*.profile
+        ARTEMIS_PASSWORD=$$(cat /etc/waybill-broker/password) exec /docker-run.sh run
     environment:
       ARTEMIS_USER: waybill
       JAVA_ARGS_APPEND: -Dwaybill.host=0.0.0.0
