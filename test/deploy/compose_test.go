@@ -276,7 +276,9 @@ func TestCompose_SeparateServicesScale(t *testing.T) {
 
 func TestCompose_RedisProfileDeliversTopics(t *testing.T) {
 	t.Parallel()
-	output(t, exec.Command(root+"/deploy/brokers/redis.sh", "install"))
+	if _, err := exec.LookPath("redis-server"); err != nil { // the containers use PATH, where only Debian's package puts it
+		output(t, exec.Command("env", "WAYBILL_REDIS=7", root+"/deploy/brokers/redis.sh", "install"))
+	}
 	p := newProject(t, "compose.yaml", nil, "redis")
 	p.up("waybill", "use-redis")
 	cli := p.first("cli")
