@@ -129,6 +129,10 @@ func rabbitKeys() []Key {
 			Name: "delivery_limit_policy", Kind: Flag,
 			Doc: "Declares that a RabbitMQ policy sets delivery-limit to -1 on Waybill's queues. RabbitMQ 4 needs it for queues that were created on RabbitMQ 3. Default false.",
 		},
+		{
+			Name: "allow_similar_names", Kind: Flag,
+			Doc: "Creates named queues and subscribers even if about 100 others differ from them only in a counter. A crash of a single RabbitMQ node can lose such queues. Default false.",
+		},
 	}, durableKeys())
 }
 

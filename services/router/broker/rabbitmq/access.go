@@ -96,11 +96,18 @@ func (c *accessChecker) check(ctx context.Context) (complete bool, err error) {
 	return len(warnings) == 0, nil
 }
 
-// CheckAccess returns FORBIDDEN if the user's patterns exclude the queue or its topic.
+// CheckAccess returns FORBIDDEN if the user's patterns exclude the queue or its topic, and CONFLICT if checkNames would
+// refuse to create it. A topic rejects publishes while it has a subscriber without a queue.
 func (b *Broker) CheckAccess(ctx context.Context, queue string) error {
 	n, err := b.layout.namesOf(queue)
-	if err != nil || !b.access.restricted.Load() {
+	if err != nil {
 		return nil //nolint:nilerr // ValidateName reports an invalid name
+	}
+	if err := b.topology.checkNames(ctx, n, n.dead, n.queue); protocol.CodeOf(err) == protocol.CodeConflict {
+		return err
+	}
+	if !b.access.restricted.Load() {
+		return nil
 	}
 	err = b.access.run(ctx, b.access.queueProbes(n.scoped, func(ch *amqp.Channel, exchange string) error {
 		return ch.ExchangeDeclare(exchange, amqp.ExchangeFanout, true, false, false, false, nil)

@@ -5,11 +5,14 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // maxTTL is the longest delay of a holding queue, in milliseconds. A holding queue delays messages until its TTL expires
@@ -60,7 +63,10 @@ func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 // dead-letter target are unknown. That includes a queue with x-expires: RabbitMQ counts its own downtime as
 // unused, and deletes such a queue with its messages.
 func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
-	err := t.declareQueue(ctx, queue, t.layout.holdingArgs(n, ms))
+	err := t.declareQueue(ctx, n, queue, t.layout.holdingArgs(n, ms))
+	if protocol.CodeOf(err) == protocol.CodeConflict { // from checkNames; the next delay has a name in another bucket
+		return fmt.Errorf("%w: %w", driver.ErrHoldingConflict, err)
+	}
 	if c, ok := errors.AsType[*ConflictError](err); ok {
 		t.reportConflict(c)
 	}

@@ -48,6 +48,8 @@ type options struct {
 	PriorityField string `json:"priority_field"`
 	// DeliveryLimitPolicy declares that a policy disables the default delivery limit.
 	DeliveryLimitPolicy bool `json:"delivery_limit_policy"`
+	// AllowSimilarNames disables the refusal of queues whose names endanger others; see nameTable.
+	AllowSimilarNames bool `json:"allow_similar_names"`
 }
 
 // New validates the options and returns a broker. It does not connect until Open.
@@ -68,6 +70,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.links.control.OnConnect = b.onControlConnect
 	b.prober = &prober{Base: &b.Base, links: b.links}
 	b.topology = &topology{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}
+	b.topology.nameTable.prefix, b.topology.nameTable.names = raftPrefix(b.vhost), make(map[string]nameEntry)
 	b.topology.newQueues.epoch = &b.links.control.Epoch
 	b.prober.newQueues, b.prober.declaring = &b.topology.newQueues, &b.topology.declaring
 	b.prober.onUnresponsive = b.topology.onUnresponsive

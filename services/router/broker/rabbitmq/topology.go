@@ -26,6 +26,7 @@ type topology struct {
 	prober *prober
 
 	newQueues newQueues
+	nameTable nameTable
 	declaring driverutil.KeyedMutex       // serializes declaring, counting and deleting a queue
 	conflicts sync.Map                    // the conflicting argument that was logged last, by the queue's name on the broker
 	traits    driverutil.Map[queueTraits] // by broker-independent queue name; zero until the queue is declared
@@ -52,7 +53,7 @@ func (t *topology) declare(ctx context.Context, n names, d driver.QueueSpec) err
 
 // ensureQueue creates a queue or validates the existing one.
 func (t *topology) ensureQueue(ctx context.Context, n names, name string, args amqp.Table) error {
-	err := t.declareQueue(ctx, name, args)
+	err := t.declareQueue(ctx, n, name, args)
 	if err == nil {
 		t.recordArgs(n, name, args)
 	}
@@ -71,7 +72,7 @@ func (t *topology) ensureQueue(ctx context.Context, n names, name string, args a
 // messages.
 func (t *topology) restore(ctx context.Context, n names) error {
 	args := t.layout.queueArgs(n, driver.QueueSpec{})
-	err := t.declareQueue(ctx, n.queue, args)
+	err := t.declareQueue(ctx, n, n.queue, args)
 	if c, ok := errors.AsType[*ConflictError](err); ok {
 		return t.checkExisting(ctx, n, args, c)
 	}
@@ -91,10 +92,20 @@ func (t *topology) declareDead(ctx context.Context, n names) error {
 	})
 }
 
-// declareQueue declares one queue and returns a ConflictError if it exists with different
+// declareQueue declares one of the queues of n and returns a ConflictError if it exists with different
 // arguments. Declarations of one name are serialized: RabbitMQ reports a quorum queue as existing
 // while another declaration is still creating it, and using it then closes the connection.
-func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Table) error {
+func (t *topology) declareQueue(ctx context.Context, n names, name string, args amqp.Table) (err error) {
+	if args[argumentType] == typeQuorum && t.guardsNames(n) {
+		if err := t.checkNames(ctx, n, name); err != nil {
+			return err
+		}
+		defer func() {
+			if _, differs := errors.AsType[*ConflictError](err); err == nil || differs {
+				t.nameTable.add(name)
+			}
+		}()
+	}
 	defer t.declaring.Lock(name)()
 	if q := t.newQueues.find(name); q != nil && t.newQueues.isInterrupted(q) {
 		driverutil.Signal(q.needed)
@@ -204,6 +215,7 @@ func (t *topology) removeQueue(ctx context.Context, name string) error {
 	if err := t.sendDeletion(ctx, name); err != nil {
 		return err
 	}
+	t.nameTable.remove(name)
 	if q != nil {
 		t.newQueues.remove(name, q)
 	}
