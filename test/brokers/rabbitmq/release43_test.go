@@ -220,9 +220,6 @@ func TestRelease43_ConsumerTimeoutKeepsDeadLetters(t *testing.T) {
 // RabbitMQ 4.3 orders a quorum queue by the priority property, which it reads as 4 if it is absent.
 func TestRelease43_PrioritiesDoNotReorderGroup(t *testing.T) {
 	t.Parallel()
-	if live.RabbitMQMajor() == "3" {
-		t.Skip("quorum queues have no priorities")
-	}
 	p := startOn(t, live.SharedRabbitMQ(t))
 	var published []string
 	for _, opts := range [][]client.PublishOption{{client.Priority(1)}, nil, {client.Priority(2)}, nil, {client.Priority(9)}} {

@@ -194,7 +194,8 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 		if first, isHeld := r.held[r.seen[seenKey{d.Message.ID, d.Meta.Generation}].tag]; isHeld {
 			hung := r.abortIfHung(r.conn)
 			err := first.window.checkHeld()
-			if hung.Stop(); err != nil {
+			hung.Stop()
+			if err != nil {
 				return nil, r.wrap(err)
 			}
 		}

@@ -17,7 +17,7 @@ type layout struct {
 	o     options
 	names scope.AMQP
 	// isVersion4 reports whether the node that declares queues runs RabbitMQ 4 or later. Its quorum
-	// queues have a default delivery limit, and order messages by priority.
+	// queues have a default delivery limit.
 	isVersion4 atomic.Bool
 	frameSize  atomic.Int64 // the negotiated frame_max in bytes, or 0 if there is none
 }

@@ -65,7 +65,7 @@ func (l *layout) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 	if w.Kind == driver.KindDeadLetter {
 		p.Headers[driverutil.HeaderQueue] = w.Queue
 	}
-	if p.Priority = l.brokerPriority(w); p.Priority != w.Message.Priority {
+	if p.Priority = brokerPriority(w); p.Priority != w.Message.Priority {
 		p.Headers[protocol.HeaderPriority] = int64(w.Message.Priority)
 	}
 	return p, nil
@@ -117,10 +117,8 @@ const highPriority = 5
 // brokerPriority returns the priority by which RabbitMQ orders w. Since RabbitMQ 4, quorum queues order by priority too, so
 // only the messages of a priority queue have one. A retry must not overtake others in its holding queue, whose messages
 // expire only at its head.
-func (l *layout) brokerPriority(w *driver.Outgoing) uint8 {
+func brokerPriority(w *driver.Outgoing) uint8 {
 	switch {
-	case !l.isVersion4.Load():
-		return w.Message.Priority
 	case w.KeepOrder || w.Spec.MaxPriority == 0 || w.Kind == driver.KindDeadLetter:
 		return 0
 	case w.Kind == driver.KindRetry:

@@ -28,7 +28,9 @@ func TestNameTable_RefusesOnlyOverfullBuckets(t *testing.T) {
 		t.Errorf("got %d refusals of random names, want none", got)
 	}
 	table = &nameTable{prefix: raftPrefix("/"), names: map[string]nameEntry{}}
-	sequential := func(i int) string { return fmt.Sprintf("iii.__fn_queue::customer-orders-of-tenant-%d::dlq.queue", 100+i) }
+	sequential := func(i int) string {
+		return fmt.Sprintf("iii.__fn_queue::customer-orders-of-tenant-%d::dlq.queue", 100+i)
+	}
 	if got, want := refusals(table, 100, sequential), 100-maxBucketBytes/table.sizeOf(sequential(0)); got != want {
 		t.Errorf("got %d refusals of sequential names, want %d", got, want)
 	}
