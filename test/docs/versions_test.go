@@ -7,7 +7,6 @@ import (
 	"testing"
 )
 
-// Redis is not compared, because its script runs the system's version.
 func TestTestedVersions_MatchPinnedVersions(t *testing.T) {
 	t.Parallel()
 	const page = "docs/how-to/brokers/README.md"
@@ -17,6 +16,7 @@ func TestTestedVersions_MatchPinnedVersions(t *testing.T) {
 		"RabbitMQ": {"deploy/brokers/rabbitmq.sh", "version="},
 		"Artemis":  {"deploy/brokers/artemis.sh", "version="},
 		"Pulsar":   {"deploy/brokers/pulsar.sh", "version="},
+		"Redis":    {"deploy/brokers/redis.sh", "version="},
 		"NATS":     {"internal/go.mod", "nats-server/v2 v"},
 	} {
 		got, want := versionsAfter("| "+server+" | ", table), versionsAfter(pin.prefix, readFile(t, pin.file))

@@ -65,6 +65,12 @@ func TestFrameLimit_RefusesOnlyLargeMessages(t *testing.T) {
 	p.failLargeMessage("known")
 }
 
+// The broker reveals its limit by refusing the retry, after the driver has encoded it.
+func TestFrameLimit_MovesRefusedCopyToMesh(t *testing.T) {
+	t.Parallel()
+	newLimitedFixture(t).failLargeMessage("unknown")
+}
+
 // failLargeMessage sends a message that fits into a frame only without Waybill's headers, and checks that it gets its
 // retry and its dead letter.
 func (p *fixture) failLargeMessage(route string) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -22,6 +23,11 @@ func TestVersion_IsListedWithoutPermission(t *testing.T) {
 	for _, parameters := range []string{"", "?protocol=2"} {
 		harness.Start(t, harness.OnRedis(t, server.URL()+parameters, "")...).CheckVersion("redis", live.RedisMajor()+".")
 	}
+}
+
+func TestSizeLimit_IsReportedToPublisher(t *testing.T) {
+	m := harness.Start(t, harness.OnRedis(t, live.StartRedis(t, "proto-max-bulk-len 1mb").URL(), "")...)
+	m.CheckSizeLimit(client.Topic("limited"), bytes.Repeat([]byte{0xff}, 900<<10), "proto-max-bulk-len")
 }
 
 // The largest message does not fit into the socket's buffers, so Redis closes the connection while it is written.

@@ -72,7 +72,7 @@ func (s *pubSubStore) onPublishResult(p *broker.Publish, err error) {
 	switch {
 	case err == nil:
 		s.reportStored(p, s.shard)
-	case protocol.CodeOf(err) == protocol.CodeForbidden:
+	case protocol.CodeOf(err) == protocol.CodeForbidden, driver.IsPermanent(err):
 		s.reportRejected(p, s.shard, err)
 	case !errors.Is(err, driver.ErrUnconfirmed):
 		s.reportRejected(p, s.shard, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not publish the message to topic %s: %v", p.Topic, err))
