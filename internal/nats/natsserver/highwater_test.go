@@ -2,9 +2,11 @@ package natsserver_test
 
 import (
 	"errors"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -56,8 +58,16 @@ func awaitThirdMarked(t *testing.T, dir string) {
 func crashCopy(t *testing.T, dir string) string {
 	t.Helper()
 	crashed := t.TempDir()
-	check(t, os.CopyFS(crashed, os.DirFS(dir)))
+	check(t, os.CopyFS(crashed, withoutTemporaryFiles{os.DirFS(dir)}))
 	return crashed
+}
+
+// withoutTemporaryFiles hides the files that a running server may rename between their listing and their copy.
+type withoutTemporaryFiles struct{ fs.FS }
+
+func (w withoutTemporaryFiles) ReadDir(name string) ([]fs.DirEntry, error) {
+	entries, err := fs.ReadDir(w.FS, name)
+	return slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return filepath.Ext(e.Name()) == ".tmp" }), err
 }
 
 func TestHighWater_RefusesTruncatedStore(t *testing.T) {
