@@ -57,7 +57,9 @@ func TestSoakSimilarNames_CrashKeepsOlderQueues(t *testing.T) {
 	server := live.StartRabbitMQ(t)
 	conn := openDriver(t, server.VirtualHost(t)).Connect(t.Context())
 	declareSimilar(t, conn, 100, 140)
-	server.Control(t, "eval", "ok = dets:sync(maps:get(directory_rev, maps:get(names, ra_system:fetch(quorum_queues)))).")
+	// A table that keeps changing is never saved, as on a broker that constantly creates and deletes the queues of runs.
+	server.Control(t, "eval", `T = maps:get(directory_rev, maps:get(names, ra_system:fetch(quorum_queues))), ok = dets:sync(T),
+		spawn(fun Change() -> dets:delete(T, absent), dets:lookup(T, absent), timer:sleep(50), Change() end), ok.`)
 	older := raftLogs(t, server)
 	t.Logf("refused %d of 400 names", declareSimilar(t, conn, 140, 500))
 	server.Kill(t)

@@ -283,11 +283,17 @@ func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue
 // deferDead postpones the declaration of a dead-letter queue until the tracking of its main queue ends, and reports whether
 // it has done so. Until then the main queue holds only kept messages, so the broker cannot lose one by dead-lettering it. A
 // short execution thus creates and deletes half as many queues and markers.
-func (t *topology) deferDead(n names) bool {
+// A dead-letter queue that exists already is not postponed, because it must be validated.
+func (t *topology) deferDead(ctx context.Context, n names) bool {
 	defer t.declaring.Lock(n.queue)()
 	q := t.newQueues.find(n.queue)
 	if !t.newQueues.isRunning(q) {
 		return false
+	}
+	if q.deferred.Load() == nil {
+		if absent, err := t.isAbsent(ctx, n.dead); err != nil || !absent {
+			return false
+		}
 	}
 	q.deferred.Store(&n)
 	return true

@@ -77,7 +77,7 @@ func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 		t := s.b.topology
 		isDeferred := t.isDeadDeferred(s.names)
 		err := s.Trim(ctx, delays)
-		if isDeferred && t.newQueues.find(s.dead) == nil { // it exists only if an earlier Trim has left it, which is not worth a marker
+		if isDeferred && t.newQueues.find(s.dead) == nil { // this router has not created it, so it is not worth a marker
 			return errors.Join(err, t.Wrap("failed to delete queue "+s.dead, t.sendDeletion(ctx, s.dead)))
 		}
 		return errors.Join(err, t.remove(ctx, s.dead))

@@ -45,7 +45,7 @@ func (t *topology) declare(ctx context.Context, n names, d driver.QueueSpec) err
 		}
 		return t.ensureQueue(ctx, n, n.queue, args)
 	}
-	if err := t.ensureQueue(ctx, n, n.queue, args); err != nil || t.deferDead(n) {
+	if err := t.ensureQueue(ctx, n, n.queue, args); err != nil || t.deferDead(ctx, n) {
 		return err
 	}
 	return t.declareDead(ctx, n)
