@@ -87,6 +87,8 @@ type Info struct {
 	SetupConcurrency int
 	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
 	ImmutableQueues bool
+	// LosesQueueLeaders means that a crash can leave a queue that responds to nothing except its deletion.
+	LosesQueueLeaders bool
 	// HasHoldingQueues means that each delay of a queue needs another queue. The router then delays the messages of closed
 	// executions itself, instead of creating and deleting such queues for each of them.
 	HasHoldingQueues bool

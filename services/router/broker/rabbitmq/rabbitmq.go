@@ -118,7 +118,7 @@ func (b *Broker) Info() driver.Info {
 		KeepsGeneratedObservers: true,
 	}
 	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
-	info.HasHoldingQueues = true
+	info.LosesQueueLeaders, info.HasHoldingQueues = true, true
 	info.HasConsumerTimeout = true
 	info.RequeueTimeout = 3*b.heartbeat + time.Second
 	return info

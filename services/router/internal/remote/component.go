@@ -116,7 +116,7 @@ func (c *Component) Wire(d Dependencies) {
 	}
 	c.Losses = loss.Detector{
 		Clock: d.Clock, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Accounts: &c.Accounts, Executions: d.Executions,
-		Outbox: &c.Outbox,
+		Outbox: &c.Outbox, Trimmer: &c.Trimmer,
 	}
 	c.wireMigration(&c.deps)
 	c.wireTransfers(&c.deps)

@@ -158,6 +158,14 @@ func (t *Trimmer) query(name string) {
 	})
 }
 
+// Replace deletes a queue with its messages, and creates it again.
+func (t *Trimmer) Replace(name string, keepsDeadLetters bool) {
+	if t.Lease.HoldsLease() {
+		t.trim(name, keepsDeadLetters)
+		t.Use(name)
+	}
+}
+
 func (t *Trimmer) trim(name string, keepsDeadLetters bool) {
 	if q := t.Queues.Lookup(name); q != nil {
 		q.SetTrimmed(true)

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/idle"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -43,6 +44,7 @@ type Detector struct {
 	Accounts   *reconcile.Accounts
 	Executions *execution.Table
 	Outbox     *outbox.Outbox
+	Trimmer    *idle.Trimmer
 
 	watches   map[string]*watch
 	alarms    clock.Alarms[*watch]
@@ -60,7 +62,8 @@ type watch struct {
 	sampleAt   int64 // when the queue is sampled even if it is not quiet
 	// mark is the first sample that has found no ready message, although the kept messages that are still missing were
 	// expected by then. It is nil until a sample finds none.
-	mark *outbox.Absence
+	mark    *outbox.Absence
+	silence *silence // nil unless the latest samples have failed
 }
 
 // activity changes whenever a message of a queue moves between the shard and a broker.
@@ -137,7 +140,7 @@ func (d *Detector) isQuiet(w *watch) bool {
 func (d *Detector) Tick() {
 	for n := 0; n < shardhost.StepSize && d.NextDeadline() <= d.Clock.Now; n++ {
 		w, _ := d.alarms.TakeDue(d.Clock.Now)
-		if !w.isQuerying && (d.isQuiet(w) || w.sampleAt <= d.Clock.Now && d.Outbox.Keeper.Confirmed(w.name) > 0) {
+		if !w.isQuerying && (d.isQuiet(w) || w.sampleAt <= d.Clock.Now && d.Outbox.Keeper.Len(w.name) > 0) {
 			d.startSample(w)
 		}
 	}
@@ -160,6 +163,7 @@ func (d *Detector) startSample(w *watch) {
 		err := s.read(context.Background(), brokers)
 		d.Stores.Post(func() {
 			d.queries, w.isQuerying = d.queries-1, false
+			d.replaceIfSilent(w, err)
 			if d.rewriteMissing(w, s, err); d.isQuiet(w) {
 				d.observe(w, s, err)
 			}

@@ -177,8 +177,8 @@ func (kp *Keeper) find(queueName string, number uint64) *kept {
 	return nil
 }
 
-// count returns the number of a queue's messages, including the unconfirmed ones.
-func (kp *Keeper) count(queueName string) int64 {
+// Len returns the number of a queue's messages, including the unconfirmed ones.
+func (kp *Keeper) Len(queueName string) int64 {
 	if kq := kp.queues[queueName]; kq != nil {
 		return int64(len(kq.byNumber))
 	}

@@ -292,7 +292,7 @@ func (l *line) mayEnterLedger(out *outgoing) bool {
 	if !out.leads || out.kept == nil {
 		return true
 	}
-	return out.kept.predecessor(l.queue) == nil && l.Items.PendingCount(l.queue.Name) <= l.Keeper.count(l.queue.Name)
+	return out.kept.predecessor(l.queue) == nil && l.Items.PendingCount(l.queue.Name) <= l.Keeper.Len(l.queue.Name)
 }
 
 // resumeRefused passes the refused messages that need not wait any longer to write.
