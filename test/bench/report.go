@@ -80,7 +80,7 @@ func (r *report) durabilities() table {
 // baselines maps a mesh system to the systems that the report compares it with.
 var baselines = map[string][]string{
 	mesh2m: {raw, fileLog}, meshAlways: {raw, rawAsync, rawAlways, rawEach, fileLog, inProcess, meshOther}, meshSecured: {meshAlways},
-	meshCluster: {rawCluster}, meshRabbit: {rawRabbit}, meshArtemis: {rawArtemis}, meshPulsar: {rawPulsar},
+	meshCluster: {rawCluster}, meshRabbit: {rawRabbit, meshOther}, meshArtemis: {rawArtemis, meshOther}, meshPulsar: {rawPulsar, meshOther},
 }
 
 // baselinesOf returns the baselines of a system. Those of the default mesh include the peers.

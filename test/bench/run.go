@@ -94,7 +94,7 @@ func (c *runCommand) selectSystems(ctx context.Context, chosen []scenario) (avai
 		available = c.baseline.systems
 	}
 	if c.Against != "" {
-		available = append(slices.Clone(available), otherMesh(c.Against))
+		available = append(slices.Clone(available), otherMesh(available, c.Against))
 	}
 	var peers []system
 	if c.Peers != "" {

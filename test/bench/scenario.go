@@ -236,7 +236,7 @@ func (s *scenario) runsOn(sys system) bool {
 		return s.name == peerScenario || slices.Contains(s.systems, sys.name)
 	}
 	if sys.name == meshOther {
-		sys.name = meshAlways
+		sys.name = sys.copyOf
 	}
 	if slices.Contains(brokerSystems, sys.name) {
 		return slices.Contains(brokerScenarios, s.name) || sys.serve != nil && slices.Contains(meshBrokerScenarios, s.name)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -14,6 +15,7 @@ type system struct {
 	durability string
 	serve      []string // arguments that start its server; nil if it needs none
 	program    string   // the build of this program that runs its server; empty for the running one
+	copyOf     string   // for meshOther, the system that it repeats with that build
 	env        []string // additional environment variables of its server
 	// connect receives the server's address, or the data directory if the system has no server.
 	connect func(ctx context.Context, url string) (broker, error)
@@ -77,9 +79,14 @@ var systems = []system{
 	{name: inProcess, title: "a Go channel", durability: "in memory only", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},
 }
 
-// otherMesh returns the system meshAlways with the server of another build of this program.
-func otherMesh(program string) system {
-	return system{name: meshOther, title: "mesh of " + program, durability: fsynced, serve: []string{"serve-mesh", "--sync=always"}, program: program, connect: connectMesh}
+// otherMesh returns the default mesh among available, with the server of another build of this program.
+func otherMesh(available []system, program string) system {
+	isDefault := func(s system) bool {
+		return slices.Contains([]string{meshAlways, meshRabbit, meshArtemis, meshPulsar}, s.name)
+	}
+	other := available[slices.IndexFunc(available, isDefault)]
+	other.name, other.copyOf, other.title, other.program = meshOther, other.name, "mesh of "+program, program
+	return other
 }
 
 // broker is the client interface to a system. Queues are identified by number.
