@@ -211,6 +211,42 @@ func TestPurgedRetry_IsNotWrittenAgainWithLostMessage(t *testing.T) {
 	})
 }
 
+func TestLostRetry_StaysPurged(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		k := f.work(client.Backoff(aftermath))
+		k.next(f.publish(), 1) <- errScripted
+		f.awaitQueue("the retry", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
+		f.broker.Withdraw(fixtureQueue)
+		_, err := admin.PurgeQueues(f.Context(), f.admin, wire.QueuePurgeRequest{Queue: fixtureQueue, Delayed: true})
+		f.must(err)
+		time.Sleep(3 * aftermath)
+		k.wantNone()
+		harness.CheckLost(f, f.wantOutcome(protocol.ExecutionFailed), 1)
+	})
+}
+
+func TestAcceptLoss_WritesOffNoKeptMessage(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		f.publishAll(numbered("a", 0, 3)...)
+		time.Sleep(time.Second)
+		f.broker.Withdraw(fixtureQueue)
+		f.publishAll("b")
+		for range 10 {
+			_, err := admin.Reconcile(f.Context(), f.admin)
+			f.must(err)
+			time.Sleep(5 * time.Second)
+		}
+		_, err := admin.AcceptLoss(f.Context(), f.admin, wire.AcceptLossRequest{})
+		f.must(err)
+		f.workAndLog()
+		time.Sleep(2 * aftermath)
+		q := f.awaitQueue("the queue", func(wire.QueueInfo) bool { return true })
+		if q.Counters[wire.CountAcknowledged] != 4 || q.Counters[wire.CountWrittenOff] != 0 {
+			f.Errorf("got %v, want four acknowledged messages and none written off", q.Counters)
+		}
+	})
+}
+
 // The backlog is larger than the whole storage quota.
 func TestLostMessages_FailIfMeshHadNoRoomForThem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
@@ -230,7 +266,8 @@ func TestLostMessages_FailIfMeshHadNoRoomForThem(t *testing.T) {
 		log := f.workAndLog(client.Concurrency(1))
 		status := f.wantOutcome(protocol.ExecutionFailed)
 		got := log.with("")
-		if harness.CheckLost(f, status, int64(n-len(got))); len(got) == 0 || !slices.Equal(got, payloads[n-len(got):]) {
+		harness.CheckLost(f, status, int64(n-len(got)))
+		if len(got) == 0 || !slices.Equal(got, payloads[n-len(got):]) {
 			f.Errorf("got %v, want the newest messages", got)
 		}
 		f.skipAllItems()

@@ -95,7 +95,7 @@ func TestRuns_SurviveDeletedQueuesAndKills(t *testing.T) {
 					meshKill(m)()
 				}
 			}
-			if t.Logf("deleted %d queues", deleted); deleted < kills {
+			if deleted < kills {
 				t.Errorf("got %d deleted queues, want at least %d", deleted, kills)
 			}
 			f.CheckSums()

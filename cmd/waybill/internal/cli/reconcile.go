@@ -94,6 +94,8 @@ func explainStatus(a *app, b *admin.BrokerBalance) {
 	queue, accept := printable(balanceName(b.Queue)), a.command("mesh reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }
 	switch {
+	case b.Missing > 0 && scope.ExecutionOf(b.Queue) != "":
+		a.printf("missing: %s of %s on %s\n  next: let a worker drain the queue, so that the mesh writes its copies again; then accept any remaining loss with %s", messages(b.Missing), queue, b.Broker, accept)
 	case b.Missing > 0:
 		a.printf("missing: %s of %s on %s\n  next: check the broker, then accept the loss with %s", messages(b.Missing), queue, b.Broker, accept)
 	case b.Pending > 0:

@@ -73,7 +73,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	switch {
 	case errors.Is(err, errOtherConsumer): // checkSoleConsumer logs it
 	case isConsumerTimeout(err):
-		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or the broker keeps redelivering the messages of the queue", "code", protocol.CodeTimeout, "queue", queue, "error", err)
+		log.Warn("unless its queue was deleted, a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or the broker keeps redelivering the messages of the queue", "code", protocol.CodeTimeout, "queue", queue, "error", err)
 	case c.b.links.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:

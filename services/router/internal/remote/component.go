@@ -113,6 +113,7 @@ func (c *Component) Wire(d Dependencies) {
 	}
 	c.Accounts = reconcile.Accounts{
 		ShardName: d.Stores.ShardName, Log: d.Log, Ledger: d.Ledger, Stores: &c.Stores, Queues: d.Queues, Caller: d.Caller,
+		Kept: c.Keeper.Confirmed,
 	}
 	c.Losses = loss.Detector{
 		Clock: d.Clock, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Accounts: &c.Accounts, Executions: d.Executions,
@@ -194,7 +195,7 @@ func (c *Component) Forget(q *queue.Queue) {
 // onBrokerRetired corrects the accounts of a queue that was on the retired broker.
 func (c *Component) onBrokerRetired(name, id string) {
 	before := c.Accounts.ExpectedOnBrokers(name)
-	c.Accounts.BrokerRetired(name, id, c.Keeper.Confirmed(name))
+	c.Accounts.BrokerRetired(name, id)
 	if removed := before - c.Accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
 		c.deps.Executions.AddRemovals(name, wire.Removals{Messages: removed})
 		c.Losses.CheckNow(name)

@@ -48,7 +48,7 @@ func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove 
 		change.Requests = -1
 	}
 	o.send(funcEvent(func(sh *shard) {
-		if change != (wire.Removals{Requests: -1}) { // the broker does not identify the removed messages
+		if protocol.CodeOf(err) != protocol.CodeUnsupported { // the broker does not identify the removed messages
 			sh.remote.Keeper.ReleaseDelayed(queueName)
 		}
 		sh.executions.AddRemovals(queueName, change)

@@ -51,8 +51,11 @@ func (a *Messages) PurgeDelayed(ctx context.Context, q wire.QueuesRequest) (repl
 
 func (a *Messages) purgeDelayedOf(ctx context.Context, rq *brokerpool.Queue) (n int64, err error) {
 	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
-	if err != nil || depth.Delayed == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if depth.Delayed == 0 { // the mesh must not write a retry again that the broker has lost
+		return 0, a.Shard.RemoveFromBroker(ctx, rq.QueueName, func() (int64, error) { return 0, nil })
 	}
 	end := a.Shard.BeginAdminOp(rq.QueueName)
 	err = a.Shard.RemoveFromBroker(ctx, rq.QueueName, func() (_ int64, err error) {

@@ -164,7 +164,8 @@ func (d *Detector) startSample(w *watch) {
 		d.Stores.Post(func() {
 			d.queries, w.isQuerying = d.queries-1, false
 			d.replaceIfSilent(w, err)
-			if d.rewriteMissing(w, s, err); d.isQuiet(w) {
+			d.rewriteMissing(w, s, err)
+			if d.isQuiet(w) {
 				d.observe(w, s, err)
 			}
 		})
@@ -177,14 +178,20 @@ type sample struct {
 	isOverdue   bool // the queue has been empty for longer than its brokers can omit a message
 	mayRewrite  bool // see Detector.isRewriteDue
 	depth       driver.Depth
+	inTransit   int64                    // the retries that are due and that the brokers may omit; the depth excludes them
 	deadLetters map[uint64]*message.Meta // by item number; read only if items may fail or be written again
 }
 
-func (s *sample) isEmpty() bool { return s.depth.Ready+s.depth.Unacked+s.depth.Delayed == 0 }
+func (s *sample) isEmpty() bool {
+	return s.depth.Ready+s.depth.Unacked+s.depth.Delayed+s.inTransit == 0
+}
 
 // read queries the brokers. It blocks.
 func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
 	var withDeadLetters []*brokerpool.Queue
+	for i := range brokers {
+		s.inTransit, brokers[i].InTransit = s.inTransit+brokers[i].InTransit, 0
+	}
 	err := brokerpool.QueryDepths(ctx, brokers, func(rq *brokerpool.Queue, on driver.Depth, err error) error {
 		s.depth.Ready, s.depth.Unacked, s.depth.Delayed = s.depth.Ready+on.Ready, s.depth.Unacked+on.Unacked, s.depth.Delayed+on.Delayed
 		if on.Dead > 0 {
@@ -232,7 +239,7 @@ func (d *Detector) observe(w *watch, s *sample, err error) {
 	}
 	failed, missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters, func(number uint64) bool { return d.Outbox.Keeper.Has(w.name, number) })
 	if missing > 0 && cause == item.MissingLost {
-		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", missing)
+		d.Queues.Log.Error("items of an execution have failed, because the broker has lost them and the mesh has no copy", "queue", w.name, "messages", missing)
 	}
 	if w.activity = d.activityOf(w.name); w.activity.pending == d.Outbox.Keeper.Confirmed(w.name) {
 		d.Executions.AddRemovals(w.name, wire.Removals{Messages: -removals.Messages, Requests: -removals.Requests})

@@ -134,7 +134,8 @@ func (kp *Keeper) forget(k *kept) {
 		kp.charge(k, -1)
 	}
 	kq := kp.queues[k.record.Queue.Name]
-	if kq.unlink(k); kq.oldest == nil {
+	kq.unlink(k)
+	if kq.oldest == nil {
 		delete(kp.queues, k.record.Queue.Name)
 	}
 	if k.write != nil {

@@ -53,12 +53,12 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
+	t.Parallel()
 	return newFixtureAt(t, format.Newest)
 }
 
 func newFixtureAt(t *testing.T, level format.Level) *fixture {
 	t.Helper()
-	t.Parallel()
 	f := &fixture{t: t, level: level, conn: meshtest.Connect(t, meshtest.Server(t)), writes: map[string]broker.Publish{}, spare: wire.Usage{Memory: 1 << 30, Storage: 1 << 30}}
 	f.open()
 	t.Cleanup(f.stop)
@@ -319,6 +319,7 @@ func TestKeeper_HoldsNothing(t *testing.T) {
 	t.Parallel()
 	for condition, level := range map[string]format.Level{"with external consumers": format.Newest, "before finalizing": format.Oldest} {
 		t.Run(condition, func(t *testing.T) {
+			t.Parallel()
 			f := newFixtureAt(t, level)
 			f.commit(func() { f.Stores.Remotes[0].IsShared = level == format.Newest })
 			f.commit(func() {

@@ -53,6 +53,8 @@ type Accounts struct {
 	Stores    *brokerpool.Stores
 	Queues    *queue.Table
 	Caller    shardenv.Caller
+	// Kept returns the number of a queue's messages that the mesh writes again if they are missing. It may be nil.
+	Kept func(queueName string) int64
 
 	byQueue  map[string]*account
 	stopping bool // the shard is being released, and the clean stop is not recorded yet
@@ -197,9 +199,9 @@ func (as *Accounts) adjust(queueName string, counter ledger.Counter, n int64, re
 
 // close ends the account of a queue that is no longer on any remote broker. The counters still
 // expect messages only if an operator ordered the removal. Those messages count as discarded, or as
-// written off if they were already missing. kept of them stay expected, because the mesh writes them again.
-func (as *Accounts) close(queueName, reason string, kept int64) {
-	remaining := as.ExpectedOnBrokers(queueName) - kept
+// written off if they were already missing. Kept messages stay expected.
+func (as *Accounts) close(queueName, reason string) {
+	remaining := as.ExpectedOnBrokers(queueName) - as.kept(queueName)
 	if a := as.byQueue[queueName]; a != nil && a.Missing > 0 {
 		lost := min(a.Missing, max(remaining, 0))
 		as.adjust(queueName, ledger.WrittenOff, lost, reason)
@@ -211,10 +213,17 @@ func (as *Accounts) close(queueName, reason string, kept int64) {
 	delete(as.byQueue, queueName)
 }
 
-// BrokerRetired updates the account of a queue that was on the retired broker. The mesh has a copy of kept of its messages.
-func (as *Accounts) BrokerRetired(queueName, id string, kept int64) {
+func (as *Accounts) kept(queueName string) int64 {
+	if as.Kept == nil {
+		return 0
+	}
+	return as.Kept(queueName)
+}
+
+// BrokerRetired updates the account of a queue that was on the retired broker.
+func (as *Accounts) BrokerRetired(queueName, id string) {
 	if !as.Stores.IsOnRemote(queueName) && as.PendingBrokerOf(queueName) == "" {
-		as.close(queueName, "broker retired", kept)
+		as.close(queueName, "broker retired")
 		return
 	}
 	a := as.accountFor(queueName)
@@ -225,15 +234,15 @@ func (as *Accounts) BrokerRetired(queueName, id string, kept int64) {
 }
 
 // acceptLoss writes off the queue's missing messages, accepts its unverified ones, and
-// returns both numbers.
+// returns both numbers. It writes off no message that may be among the kept ones.
 func (as *Accounts) acceptLoss(queueName, actor string) (missing, unverified int64) {
 	reason := "loss accepted by " + actor
 	unverified = as.unverified(queueName)
 	as.adjust(queueName, ledger.UnverifiedAccepted, unverified, reason)
-	if a := as.byQueue[queueName]; a != nil && a.Missing > 0 {
-		missing, a.Missing = a.Missing, 0
+	if a := as.byQueue[queueName]; a != nil && a.Missing > as.kept(queueName) {
+		missing, a.Missing = a.Missing-as.kept(queueName), as.kept(queueName)
 		as.adjust(queueName, ledger.WrittenOff, missing, reason)
-		as.persistMissing(queueName, 0)
+		as.persistMissing(queueName, a.Missing)
 		as.clearTransit(queueName)
 	}
 	return missing, unverified
@@ -290,7 +299,7 @@ func (as *Accounts) observe(c *queueCheck) {
 		as.persistMissing(c.queue, a.Missing)
 	}
 	if a.Missing > c.report.Missing {
-		as.Log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing)
+		as.Log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing, "kept", as.kept(c.queue))
 	}
 	as.adjust(c.queue, ledger.Unverified, result.Unverified, "shortfall after an unclean failover or with external consumers")
 	c.conclude(a, &sample, result)

@@ -12,7 +12,7 @@ func (as *Accounts) DeleteRemoteQueue(name string) {
 		r.Store.DeleteQueue(name)
 	}
 	if remote {
-		as.close(name, "queue purged or deleted", 0)
+		as.close(name, "queue purged or deleted")
 	}
 }
 
@@ -38,7 +38,7 @@ func (as *Accounts) removeIfEmpty(r *stores.Remote, name string) {
 		if expected := as.Expect(name); expected.Messages == 0 && expected.Unreliable == "" {
 			r.Store.DeleteQueue(name)
 			if !as.Stores.IsOnRemote(name) {
-				as.close(name, "empty queue deleted", 0)
+				as.close(name, "empty queue deleted")
 			}
 		}
 	})
