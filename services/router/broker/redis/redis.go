@@ -109,14 +109,14 @@ var tested = driverutil.Tested{Oldest: "7.0", Newest: "8.12"}
 // readVersion records the version of the server of a new connection. Unlike INFO, HELLO needs no permission. A server
 // without HELLO is still usable, and its version stays unknown.
 func (b *Broker) readVersion(ctx context.Context, conn *client.Conn) error {
-	hello := client.NewMapStringInterfaceCmd(ctx, "hello")
-	if err := conn.Process(ctx, hello); isServerError(err) {
+	greeting := client.NewMapStringInterfaceCmd(ctx, "hello")
+	if err := conn.Process(ctx, greeting); isServerError(err) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	version, _ := hello.Val()["version"].(string)
-	if server, _ := hello.Val()["server"].(string); server != "redis" { // a fork has its own version numbers
+	version, _ := greeting.Val()["version"].(string)
+	if server, _ := greeting.Val()["server"].(string); server != "redis" { // a fork has its own version numbers
 		version = strings.TrimSpace(server + " " + version)
 	}
 	b.SetVersion(version, tested)

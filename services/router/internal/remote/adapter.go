@@ -59,7 +59,7 @@ func (c adapter) IsChanging(name string) bool          { return c.Accounts.IsCha
 func (c adapter) ReviewIdle(name string)               { c.Trimmer.Review(name) }
 
 func (c adapter) DeleteQueue(name string) {
-	c.Keeper.ReleaseAll(name)
+	c.Kept.ReleaseAll(name)
 	c.Accounts.DeleteRemoteQueue(name)
 }
 

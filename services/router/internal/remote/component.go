@@ -59,7 +59,7 @@ type Dependencies struct {
 	Log     *slog.Logger
 	Ledger  *ledger.Ledger
 	Reader  *shardhost.Reader
-	Spare   func() wire.Usage // see outbox.Keeper
+	Spare   func() wire.Usage // see outbox.KeptSet
 
 	Stores     *stores.Set
 	Queues     *queue.Table
@@ -80,7 +80,7 @@ type Dependencies struct {
 type Component struct {
 	Stores      brokerpool.Stores
 	Outbox      outbox.Outbox
-	Keeper      outbox.Keeper
+	Kept        outbox.KeptSet
 	Trimmer     idle.Trimmer
 	Migrator    migrate.Migrator
 	Handovers   spill.Handovers
@@ -105,15 +105,15 @@ func (c *Component) Wire(d Dependencies) {
 	c.Stores.SetPlacement(d.Pool.Current())
 	c.Outbox = outbox.Outbox{
 		Clock: d.Clock, Ledger: d.Ledger, Reader: d.Reader, Stores: d.Stores, Queues: d.Queues, Segments: &c.segments,
-		Items: &d.Items.Remote, Lease: d.Lease, Results: d.Results, Keeper: &c.Keeper,
+		Items: &d.Items.Remote, Lease: d.Lease, Results: d.Results, Kept: &c.Kept,
 	}
-	c.Keeper = outbox.Keeper{Clock: d.Clock, Ledger: d.Ledger, Spare: d.Spare}
+	c.Kept = outbox.KeptSet{Clock: d.Clock, Ledger: d.Ledger, Spare: d.Spare}
 	c.Trimmer = idle.Trimmer{
 		Clock: d.Clock, Ledger: d.Ledger, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Executions: d.Executions, Lease: d.Lease,
 	}
 	c.Accounts = reconcile.Accounts{
 		ShardName: d.Stores.ShardName, Log: d.Log, Ledger: d.Ledger, Stores: &c.Stores, Queues: d.Queues, Caller: d.Caller,
-		Kept: c.Keeper.Confirmed,
+		Kept: c.Kept.Confirmed,
 	}
 	c.Losses = loss.Detector{
 		Clock: d.Clock, Stores: &c.Stores, Queues: d.Queues, Items: d.Items, Accounts: &c.Accounts, Executions: d.Executions,

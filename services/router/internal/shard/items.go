@@ -21,7 +21,7 @@ import (
 func (sh *shard) wireItems() {
 	sh.items = item.Table{
 		Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions,
-		Losses: &sh.remote.Losses, Keeper: &sh.remote.Outbox, Idle: &sh.remote.Trimmer,
+		Losses: &sh.remote.Losses, Kept: &sh.remote.Outbox, Idle: &sh.remote.Trimmer,
 	}
 	sh.late = late.Table{Ledger: sh.ledger, Auditor: &sh.auditor, Executions: &sh.executions, Joins: &sh.joins, Mover: &sh.mover}
 }
@@ -49,7 +49,7 @@ func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove 
 	}
 	o.send(funcEvent(func(sh *shard) {
 		if protocol.CodeOf(err) != protocol.CodeUnsupported { // the broker does not identify the removed messages
-			sh.remote.Keeper.ReleaseDelayed(queueName)
+			sh.remote.Kept.ReleaseDelayed(queueName)
 		}
 		sh.executions.AddRemovals(queueName, change)
 		sh.remote.Losses.CheckNow(queueName)

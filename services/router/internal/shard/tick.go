@@ -58,7 +58,7 @@ func (sh *shard) newSteps() []step {
 		{run: sh.decider.Tick, deadline: sh.decider.NextDeadline},
 		{run: sh.remote.Migrator.Tick, deadline: sh.remote.Migrator.NextDeadline, isRemote: true},
 		{run: sh.remote.Outbox.Tick, deadline: sh.remote.Outbox.NextDeadline, isRemote: true},
-		{run: sh.remote.Keeper.Tick, deadline: sh.remote.Keeper.NextDeadline, isRemote: true},
+		{run: sh.remote.Kept.Tick, deadline: sh.remote.Kept.NextDeadline, isRemote: true},
 		{run: sh.remote.Trimmer.Tick, deadline: sh.remote.Trimmer.NextDeadline, isRemote: true},
 		{run: sh.quarantine.Tick, deadline: sh.quarantine.NextDeadline},
 

@@ -196,7 +196,7 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 			rm.storeFailure(t.failureOf(e), cause, meta)
 		}
 	case outcome == ledger.Retried:
-		t.Keeper.OnRetried(e.Queue.Name, m.Number, meta.Due)
+		t.Kept.OnRetried(e.Queue.Name, m.Number, meta.Due)
 	case isSuccess(outcome):
 		t.Ledger.DeleteRecord(pending)
 	default:

@@ -23,7 +23,7 @@ type Table struct {
 	Reader *shardhost.Reader
 	Shard  Shard
 	Losses Watcher
-	Keeper Keeper
+	Kept   KeptSet
 	Idle   IdleWatcher
 	// Remote is set by Open.
 	Remote Remote
@@ -60,8 +60,8 @@ type Watcher interface {
 	Suspects(queueName string) bool
 }
 
-// Keeper holds the messages of pending items, so that they can be written again.
-type Keeper interface {
+// KeptSet holds the messages of pending items, so that they can be written again.
+type KeptSet interface {
 	// OnEnded is called when the deletion of a pending record is being staged.
 	OnEnded(queueName string, number uint64)
 	// OnRetried is called when a broker has stored a copy that it delivers at due, in Unix nanoseconds.
@@ -329,7 +329,7 @@ func (t *Table) forget(e *ledger.Entry) {
 	g, r := t.count(rec, -1)
 	t.Shard.BacklogChanged(rec.queue)
 	if rec.kind == ledger.RecordPending {
-		t.Keeper.OnEnded(rec.queue, rec.number)
+		t.Kept.OnEnded(rec.queue, rec.number)
 	}
 	if r.numbered[rec.number] == e {
 		delete(r.numbered, rec.number)

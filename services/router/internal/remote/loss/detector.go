@@ -140,7 +140,7 @@ func (d *Detector) isQuiet(w *watch) bool {
 func (d *Detector) Tick() {
 	for n := 0; n < shardhost.StepSize && d.NextDeadline() <= d.Clock.Now; n++ {
 		w, _ := d.alarms.TakeDue(d.Clock.Now)
-		if !w.isQuerying && (d.isQuiet(w) || w.sampleAt <= d.Clock.Now && d.Outbox.Keeper.Len(w.name) > 0) {
+		if !w.isQuerying && (d.isQuiet(w) || w.sampleAt <= d.Clock.Now && d.Outbox.Kept.Len(w.name) > 0) {
 			d.startSample(w)
 		}
 	}
@@ -225,9 +225,9 @@ func (d *Detector) observe(w *watch, s *sample, err error) {
 	w.emptySince = min(w.emptySince, d.Clock.Now)
 	removals, cause := d.Executions.Removals(w.name), item.MissingLost
 	if removals.Requests > 0 { // a crash has interrupted the request
-		d.Outbox.Keeper.ReleaseDelayed(w.name)
+		d.Outbox.Kept.ReleaseDelayed(w.name)
 	}
-	if removals.Messages > 0 && removals.Messages >= w.activity.pending-d.Outbox.Keeper.Confirmed(w.name) {
+	if removals.Messages > 0 && removals.Messages >= w.activity.pending-d.Outbox.Kept.Confirmed(w.name) {
 		cause = item.MissingCancelled
 	} else if removals.Requests > 0 {
 		cause = item.MissingMaybeCancelled
@@ -237,11 +237,11 @@ func (d *Detector) observe(w *watch, s *sample, err error) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}
-	failed, missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters, func(number uint64) bool { return d.Outbox.Keeper.Has(w.name, number) })
+	failed, missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters, func(number uint64) bool { return d.Outbox.Kept.Has(w.name, number) })
 	if missing > 0 && cause == item.MissingLost {
 		d.Queues.Log.Error("items of an execution have failed, because the broker has lost them and the mesh has no copy", "queue", w.name, "messages", missing)
 	}
-	if w.activity = d.activityOf(w.name); w.activity.pending == d.Outbox.Keeper.Confirmed(w.name) {
+	if w.activity = d.activityOf(w.name); w.activity.pending == d.Outbox.Kept.Confirmed(w.name) {
 		d.Executions.AddRemovals(w.name, wire.Removals{Messages: -removals.Messages, Requests: -removals.Requests})
 	}
 	if failed > 0 {

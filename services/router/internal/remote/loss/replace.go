@@ -32,7 +32,7 @@ func (d *Detector) replaceIfSilent(w *watch, err error) {
 		w.silence = &silence{d.Clock.Now, arrivals}
 	}
 	items := d.Items.Counts(w.name)
-	isCovered := items.Pending <= d.Outbox.Keeper.Len(w.name) && items.Lost == 0 && d.Executions.MayTrim(w.name)
+	isCovered := items.Pending <= d.Outbox.Kept.Len(w.name) && items.Lost == 0 && d.Executions.MayTrim(w.name)
 	if d.Clock.Now < w.silence.since+maxSilence || !isCovered || d.Stores.LiveCount(w.name) > 0 || d.Accounts.IsChanging(w.name) {
 		return
 	}

@@ -53,12 +53,12 @@ func (d *Detector) rewriteMissing(w *watch, s *sample, err error) {
 func (d *Detector) rewrite(name string, a outbox.Absence, s *sample) {
 	isShared := func(r *stores.Remote) bool { return r.IsShared && r.Store.HasQueue(name) }
 	if slices.ContainsFunc(d.Stores.Remotes, isShared) || !d.Executions.RunOf(name).IsTracked || d.Executions.DiscardsMessages(name) {
-		d.Outbox.Keeper.ReleaseAll(name)
+		d.Outbox.Kept.ReleaseAll(name)
 	} else if d.Executions.Removals(name).Requests > 0 { // a crash has interrupted the request
-		d.Outbox.Keeper.ReleaseDelayed(name)
+		d.Outbox.Kept.ReleaseDelayed(name)
 	}
 	for number := range s.deadLetters { // the broker's own policy has dead-lettered them
-		d.Outbox.Keeper.Release(name, number)
+		d.Outbox.Kept.Release(name, number)
 	}
 	if n := d.Outbox.RewriteMissing(name, a); n > 0 {
 		d.Queues.Log.Warn("messages of an execution are missing from the broker; writing them again", "queue", name, "messages", n)

@@ -55,7 +55,7 @@ type outgoing struct {
 	leads     bool
 	refusal   error // of an earlier message; it also applies to this one if that may be withdrawn
 
-	kept      *kept  // nil unless the Keeper has the message
+	kept      *kept  // nil unless the KeptSet has the message
 	copy      uint32 // the kept.copy of the latest write
 	isRewrite bool   // a broker has confirmed it before
 	isRefused bool   // see driver.IsPermanent
@@ -94,7 +94,7 @@ func (l *line) add(out *outgoing) {
 
 // remove deletes out's record, and ends its writes.
 func (l *line) remove(out *outgoing) {
-	l.Keeper.forget(out.kept)
+	l.Kept.forget(out.kept)
 	l.Ledger.DeleteRecord(out.record)
 	l.finish(out)
 }
@@ -248,7 +248,7 @@ func (l *line) write(out *outgoing) {
 		p := broker.Publish{Message: out.message, Queue: l.queue.Name, Segment: l.Segments.PublishTag(l.queue)}
 		if out.kept != nil {
 			out.copy = out.kept.copy
-			p.Copy, p.IsKept = out.copy, l.keeps(r) && l.Keeper.hasAmpleRoom(out.kept)
+			p.Copy, p.IsKept = out.copy, l.keeps(r) && l.Kept.hasAmpleRoom(out.kept)
 		}
 		out.writingTo = r
 		l.writing++
@@ -287,12 +287,12 @@ func (l *line) claimGroup(out *outgoing) bool {
 }
 
 // mayEnterLedger reports whether a refused message can become an entry now. An entry is delivered before the messages on
-// the broker, so the earlier ones of its FIFO group must have ended. The group of an item that the Keeper lacks is unknown.
+// the broker, so the earlier ones of its FIFO group must have ended. The group of an item that the KeptSet lacks is unknown.
 func (l *line) mayEnterLedger(out *outgoing) bool {
 	if !out.leads || out.kept == nil {
 		return true
 	}
-	return out.kept.predecessor(l.queue) == nil && l.Items.PendingCount(l.queue.Name) <= l.Keeper.Len(l.queue.Name)
+	return out.kept.predecessor(l.queue) == nil && l.Items.PendingCount(l.queue.Name) <= l.Kept.Len(l.queue.Name)
 }
 
 // resumeRefused passes the refused messages that need not wait any longer to write.
@@ -375,10 +375,10 @@ func (l *line) confirm(out *outgoing) {
 	out.reply(nil)
 }
 
-// keep is like confirm for a message that stays in the Keeper.
+// keep is like confirm for a message that stays in the KeptSet.
 func (l *line) keep(out *outgoing) {
 	k := out.kept
-	l.Keeper.confirm(k)
+	l.Kept.confirm(k)
 	l.countPublished(out)
 	l.finish(out)
 	out.reply(nil)

@@ -1,7 +1,7 @@
 // Package outbox writes the committed messages of executions to remote brokers (docs/decisions/0080-commit-first.md).
 //
 // The ledger holds each message in a ledger.RecordOutbox until its broker confirms it. A failed write is repeated, also by
-// the shard's next owner. All copies have the same number, so only one takes effect. A Keeper then holds the message
+// the shard's next owner. All copies have the same number, so only one takes effect. A KeptSet then holds the message
 // until its item ends, so that it can be written again if the broker loses it.
 package outbox
 
@@ -47,7 +47,7 @@ type Outbox struct {
 	Items    *item.Remote
 	Results  *result.Table
 	Lease    shardenv.Lease
-	Keeper   *Keeper
+	Kept     *KeptSet
 
 	lines       map[*queue.Queue]*line
 	due         clock.Alarms[*line]
@@ -67,7 +67,7 @@ func (o *Outbox) Open() {
 			o.lineOf(e).add(&outgoing{record: e, stagedAt: o.Stores.LastKey(), kept: o.track(e)})
 		case kind != ledger.RecordKept:
 		case o.Items.IsPending(e.Queue.Name, uint64(e.Due)):
-			o.Keeper.restore(e)
+			o.Kept.restore(e)
 			o.newest = e.Key
 		default:
 			o.Ledger.DeleteRecord(e)
@@ -75,26 +75,26 @@ func (o *Outbox) Open() {
 	}
 }
 
-// track adds the message of a new record to the Keeper, unless its item has ended or has no record.
+// track adds the message of a new record to the KeptSet, unless its item has ended or has no record.
 func (o *Outbox) track(record *ledger.Entry) *kept {
 	name, number := record.Queue.Name, uint64(record.Due)
 	if number == 0 || !o.Items.IsPending(name, number) && !o.Items.IsCommitting(name, number) {
 		return nil
 	}
-	return o.Keeper.add(record)
+	return o.Kept.add(record)
 }
 
-// OnEnded implements item.Keeper.
+// OnEnded implements item.KeptSet.
 func (o *Outbox) OnEnded(queueName string, number uint64) {
-	o.Keeper.forget(o.Keeper.find(queueName, number))
+	o.Kept.forget(o.Kept.find(queueName, number))
 	if l := o.lines[o.Queues.Lookup(queueName)]; l != nil && len(l.refused) > 0 {
 		l.schedule()
 	}
 }
 
-// OnRetried implements item.Keeper.
+// OnRetried implements item.KeptSet.
 func (o *Outbox) OnRetried(queueName string, number uint64, due int64) {
-	if k := o.Keeper.find(queueName, number); k != nil {
+	if k := o.Kept.find(queueName, number); k != nil {
 		k.expectedAt, k.mayBeDelayed = o.Clock.Now+max(0, due-o.Clock.Wall), true
 	}
 }

@@ -97,9 +97,9 @@ func (f *fixture) Opened(l *ledger.Ledger) {
 	f.Fixture, f.store = shardtest.New(f.t), b.Store
 	f.UseBroker(b)
 	segments := &migrate.Segments{Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues}
-	f.items = item.Table{Log: f.Log, Ledger: l, Reader: &f.reader, Shard: f, Losses: f, Keeper: &f.outbox, Idle: f}
+	f.items = item.Table{Log: f.Log, Ledger: l, Reader: &f.reader, Shard: f, Losses: f, Kept: &f.outbox, Idle: f}
 	f.outbox = Outbox{Clock: &f.Clock, Ledger: l, Reader: &f.reader, Stores: &f.Stores, Queues: &f.Queues, Segments: segments, Items: &f.items.Remote, Lease: f}
-	f.outbox.Keeper = &Keeper{Clock: &f.Clock, Ledger: l, Spare: func() wire.Usage { return f.spare }}
+	f.outbox.Kept = &KeptSet{Clock: &f.Clock, Ledger: l, Spare: func() wire.Usage { return f.spare }}
 	f.items.Open()
 	f.outbox.Open()
 }
@@ -292,7 +292,7 @@ func (f *fixture) wantKeptRecords(want int) {
 	})
 }
 
-func TestKeeper_HoldsMessageUntilItsItemEnds(t *testing.T) {
+func TestKeptSet_HoldsMessageUntilItsItemEnds(t *testing.T) {
 	f := newFixture(t)
 	f.add(new(publisher), "a", "b")
 	f.wantWrites("a", "b")
@@ -315,7 +315,7 @@ func TestKeeper_HoldsMessageUntilItsItemEnds(t *testing.T) {
 	f.commit(func() { shardtest.Equal(t, "published", f.outbox.Ledger.Queue(name).Counters.Get(ledger.Published), 2) })
 }
 
-func TestKeeper_HoldsNothing(t *testing.T) {
+func TestKeptSet_HoldsNothing(t *testing.T) {
 	t.Parallel()
 	for condition, level := range map[string]format.Level{"with external consumers": format.Newest, "before finalizing": format.Oldest} {
 		t.Run(condition, func(t *testing.T) {
@@ -336,7 +336,7 @@ func TestKeeper_HoldsNothing(t *testing.T) {
 	}
 }
 
-func TestKeeper_ReleasesOldestMessagesWithoutRoom(t *testing.T) {
+func TestKeptSet_ReleasesOldestMessagesWithoutRoom(t *testing.T) {
 	f := newFixture(t)
 	bodies := []string{"a", "b", "c", "d"}
 	f.commit(func() { f.spare.Memory = 3 * ledger.RecordKept.EstimateUsage(0).Memory })
@@ -347,7 +347,7 @@ func TestKeeper_ReleasesOldestMessagesWithoutRoom(t *testing.T) {
 	}
 	f.commit(func() {
 		f.Advance(time.Second)
-		f.outbox.Keeper.Tick()
+		f.outbox.Kept.Tick()
 	})
 	f.wantKeptRecords(2)
 	f.rewriteMissing()

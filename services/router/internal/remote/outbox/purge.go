@@ -38,13 +38,13 @@ func (p *Purge) DiscardUnconfirmed() (n int64, isDone bool) {
 // have delayed messages, it releases each one that may be among them.
 func (p *Purge) DiscardMissing(hasDelayed bool) (n int64) {
 	o := p.outbox
-	o.Keeper.visit(p.queue.Name, func(k *kept) bool {
+	o.Kept.visit(p.queue.Name, func(k *kept) bool {
 		switch {
 		case !o.isBeingPurged(k):
 			return false
 		case o.isLive(k), o.isDelayed(k):
 		case k.mayBeDelayed && hasDelayed:
-			o.Keeper.forget(k)
+			o.Kept.forget(k)
 		default:
 			o.Ledger.Atomically(recordRoom, func() {
 				o.cancelItem(p.queue, k.record)

@@ -22,7 +22,7 @@ type Absence struct {
 
 // visitMissing calls f for the kept messages that were expected before a, and have not reached the shard since.
 func (o *Outbox) visitMissing(queueName string, a Absence, f func(k *kept)) {
-	o.Keeper.visit(queueName, func(k *kept) bool {
+	o.Kept.visit(queueName, func(k *kept) bool {
 		if k.expectedAt < a.At && !o.isBeingPurged(k) && (!k.mayBeDelayed || !a.HasDelayed) && !o.isLive(k) {
 			f(k)
 		}
@@ -68,7 +68,7 @@ func (l *line) addRewrite(k *kept) {
 // a message of its FIFO group, which is usually lost, SettleIfAhead settles e without an effect and returns true. The
 // group is then written again in order. Holding e back instead would fill the prefetch window in front of those copies.
 func (o *Outbox) SettleIfAhead(q *queue.Queue, e *broker.Entry, m *message.Message) bool {
-	k := o.Keeper.find(q.Name, m.Number)
+	k := o.Kept.find(q.Name, m.Number)
 	if k == nil {
 		return false
 	}

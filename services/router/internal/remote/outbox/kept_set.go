@@ -22,12 +22,12 @@ const (
 	maxReleases = 8 * shardhost.StepSize
 )
 
-// Keeper holds the messages of a shard's pending items from their commit until their end, in the order of each queue and
+// KeptSet holds the messages of a shard's pending items from their commit until their end, in the order of each queue and
 // FIFO group. It must be used on the shard's goroutine.
 //
-// A confirmed message is a ledger.RecordKept, which counts toward no quota. When those exceed Spare, the Keeper releases the
+// A confirmed message is a ledger.RecordKept, which counts toward no quota. When those exceed Spare, the KeptSet releases the
 // oldest ones of the largest queues. The broker then has the only copy.
-type Keeper struct {
+type KeptSet struct {
 	Clock  *clock.Tick
 	Ledger *ledger.Ledger
 	// Spare returns the shard's part of what the quotas leave unused.
@@ -82,14 +82,14 @@ func (k *kept) successor(q *queue.Queue) *kept {
 }
 
 // add appends the message of a record, which must be the newest of its queue.
-func (kp *Keeper) add(record *ledger.Entry) *kept {
-	kq := kp.queues[record.Queue.Name]
+func (ks *KeptSet) add(record *ledger.Entry) *kept {
+	kq := ks.queues[record.Queue.Name]
 	if kq == nil {
-		if kp.queues == nil {
-			kp.queues = make(map[string]*keptQueue)
+		if ks.queues == nil {
+			ks.queues = make(map[string]*keptQueue)
 		}
 		kq = &keptQueue{byNumber: make(map[uint64]*kept), newestOfGroup: make(map[uint32]*kept)}
-		kp.queues[record.Queue.Name] = kq
+		ks.queues[record.Queue.Name] = kq
 	}
 	k := &kept{record: record, older: kq.newest, previous: kq.newestOfGroup[record.Generation]}
 	if k.older != nil {
@@ -103,45 +103,45 @@ func (kp *Keeper) add(record *ledger.Entry) *kept {
 }
 
 // restore adds a ledger.RecordKept of the shard's previous owner.
-func (kp *Keeper) restore(record *ledger.Entry) {
-	k := kp.add(record)
-	k.expectedAt, k.mayBeDelayed = kp.Clock.Now, true
-	kp.charge(k, 1)
+func (ks *KeptSet) restore(record *ledger.Entry) {
+	k := ks.add(record)
+	k.expectedAt, k.mayBeDelayed = ks.Clock.Now, true
+	ks.charge(k, 1)
 }
 
 // confirm records that a broker has stored k.
-func (kp *Keeper) confirm(k *kept) {
-	if k.write, k.expectedAt = nil, max(k.expectedAt, kp.Clock.Now); !k.isConfirmed {
-		kp.Ledger.KeepRecord(k.record)
-		kp.charge(k, 1)
+func (ks *KeptSet) confirm(k *kept) {
+	if k.write, k.expectedAt = nil, max(k.expectedAt, ks.Clock.Now); !k.isConfirmed {
+		ks.Ledger.KeepRecord(k.record)
+		ks.charge(k, 1)
 	}
 }
 
 // charge adds (sign 1) or removes (sign -1) k among the confirmed messages.
-func (kp *Keeper) charge(k *kept, sign int64) {
-	kq, usage := kp.queues[k.record.Queue.Name], k.usage()
+func (ks *KeptSet) charge(k *kept, sign int64) {
+	kq, usage := ks.queues[k.record.Queue.Name], k.usage()
 	change := wire.Usage{Memory: sign * usage.Memory, Storage: sign * usage.Storage}
 	k.isConfirmed, kq.confirmed = sign > 0, kq.confirmed+sign
-	kq.usage, kp.usage = kq.usage.Add(change), kp.usage.Add(change)
+	kq.usage, ks.usage = kq.usage.Add(change), ks.usage.Add(change)
 }
 
 // forget removes k, which may be nil. It deletes the record, unless a line does that.
-func (kp *Keeper) forget(k *kept) {
+func (ks *KeptSet) forget(k *kept) {
 	if k == nil {
 		return
 	}
 	if k.isConfirmed {
-		kp.charge(k, -1)
+		ks.charge(k, -1)
 	}
-	kq := kp.queues[k.record.Queue.Name]
+	kq := ks.queues[k.record.Queue.Name]
 	kq.unlink(k)
 	if kq.oldest == nil {
-		delete(kp.queues, k.record.Queue.Name)
+		delete(ks.queues, k.record.Queue.Name)
 	}
 	if k.write != nil {
 		k.write.kept = nil
 	} else {
-		kp.Ledger.DeleteRecord(k.record)
+		ks.Ledger.DeleteRecord(k.record)
 	}
 }
 
@@ -171,24 +171,24 @@ func (kq *keptQueue) unlink(k *kept) {
 }
 
 // find returns the message with the given number, or nil.
-func (kp *Keeper) find(queueName string, number uint64) *kept {
-	if kq := kp.queues[queueName]; kq != nil {
+func (ks *KeptSet) find(queueName string, number uint64) *kept {
+	if kq := ks.queues[queueName]; kq != nil {
 		return kq.byNumber[number]
 	}
 	return nil
 }
 
 // Len returns the number of a queue's messages, including the unconfirmed ones.
-func (kp *Keeper) Len(queueName string) int64 {
-	if kq := kp.queues[queueName]; kq != nil {
+func (ks *KeptSet) Len(queueName string) int64 {
+	if kq := ks.queues[queueName]; kq != nil {
 		return int64(len(kq.byNumber))
 	}
 	return 0
 }
 
 // visit calls f for a queue's messages that are in no line, oldest first, until it returns false. f may forget its argument.
-func (kp *Keeper) visit(queueName string, f func(k *kept) bool) {
-	if kq := kp.queues[queueName]; kq != nil {
+func (ks *KeptSet) visit(queueName string, f func(k *kept) bool) {
+	if kq := ks.queues[queueName]; kq != nil {
 		for k := kq.oldest; k != nil && (k.write != nil || f(k)); {
 			k = k.newer
 		}
@@ -196,37 +196,39 @@ func (kp *Keeper) visit(queueName string, f func(k *kept) bool) {
 }
 
 // Has reports whether the message of a pending item can be written again.
-func (kp *Keeper) Has(queueName string, number uint64) bool { return kp.find(queueName, number) != nil }
+func (ks *KeptSet) Has(queueName string, number uint64) bool {
+	return ks.find(queueName, number) != nil
+}
 
 // Confirmed returns the number of a queue's kept messages that a broker has confirmed.
-func (kp *Keeper) Confirmed(queueName string) int64 {
-	if kq := kp.queues[queueName]; kq != nil {
+func (ks *KeptSet) Confirmed(queueName string) int64 {
+	if kq := ks.queues[queueName]; kq != nil {
 		return kq.confirmed
 	}
 	return 0
 }
 
 // Release deletes the mesh's copy of a message, unless it is being written.
-func (kp *Keeper) Release(queueName string, number uint64) {
-	if k := kp.find(queueName, number); k != nil && k.write == nil {
-		kp.forget(k)
+func (ks *KeptSet) Release(queueName string, number uint64) {
+	if k := ks.find(queueName, number); k != nil && k.write == nil {
+		ks.forget(k)
 	}
 }
 
 // ReleaseAll is like Release for all messages of a queue.
-func (kp *Keeper) ReleaseAll(queueName string) {
-	kp.releaseIf(queueName, func(*kept) bool { return true })
+func (ks *KeptSet) ReleaseAll(queueName string) {
+	ks.releaseIf(queueName, func(*kept) bool { return true })
 }
 
 // ReleaseDelayed is like Release for the messages that may wait for a retry on their broker.
-func (kp *Keeper) ReleaseDelayed(queueName string) {
-	kp.releaseIf(queueName, func(k *kept) bool { return k.mayBeDelayed })
+func (ks *KeptSet) ReleaseDelayed(queueName string) {
+	ks.releaseIf(queueName, func(k *kept) bool { return k.mayBeDelayed })
 }
 
-func (kp *Keeper) releaseIf(queueName string, match func(k *kept) bool) {
-	kp.visit(queueName, func(k *kept) bool {
+func (ks *KeptSet) releaseIf(queueName string, match func(k *kept) bool) {
+	ks.visit(queueName, func(k *kept) bool {
 		if match(k) {
-			kp.forget(k)
+			ks.forget(k)
 		}
 		return true
 	})
@@ -238,37 +240,39 @@ func fill(u, spare wire.Usage) float64 {
 }
 
 // hasAmpleRoom reports whether a new message is unlikely to be released within seconds.
-func (kp *Keeper) hasAmpleRoom(k *kept) bool { return fill(kp.usage.Add(k.usage()), kp.Spare()) <= 0.5 }
+func (ks *KeptSet) hasAmpleRoom(k *kept) bool {
+	return fill(ks.usage.Add(k.usage()), ks.Spare()) <= 0.5
+}
 
 // Tick releases messages while they exceed their room. It frees an eighth more, so that it runs rarely.
-func (kp *Keeper) Tick() {
-	if kp.usage.Memory == 0 || kp.Clock.Now < kp.checkedAt+minRoomInterval {
+func (ks *KeptSet) Tick() {
+	if ks.usage.Memory == 0 || ks.Clock.Now < ks.checkedAt+minRoomInterval {
 		return
 	}
-	spare := kp.Spare()
-	if kp.checkedAt, kp.isFull = kp.Clock.Now, false; fill(kp.usage, spare) <= 1 {
+	spare := ks.Spare()
+	if ks.checkedAt, ks.isFull = ks.Clock.Now, false; fill(ks.usage, spare) <= 1 {
 		return
 	}
 	const target = 7.0 / 8
 	largestFirst := func(a, b *keptQueue) int { return cmp.Compare(fill(b.usage, spare), fill(a.usage, spare)) }
 	released := 0
-	for _, kq := range slices.SortedFunc(maps.Values(kp.queues), largestFirst) {
+	for _, kq := range slices.SortedFunc(maps.Values(ks.queues), largestFirst) {
 		// A message in a line keeps the later ones, because a FIFO group can only wait for it if they can be written again.
-		for ; kq.oldest != nil && kq.oldest.write == nil && fill(kp.usage, spare) > target && released < maxReleases; released++ {
-			kp.forget(kq.oldest)
+		for ; kq.oldest != nil && kq.oldest.write == nil && fill(ks.usage, spare) > target && released < maxReleases; released++ {
+			ks.forget(kq.oldest)
 		}
 	}
-	kp.isFull = released == maxReleases
+	ks.isFull = released == maxReleases
 }
 
 // NextDeadline returns when Tick must run next. The room also shrinks when other shards grow.
-func (kp *Keeper) NextDeadline() int64 {
+func (ks *KeptSet) NextDeadline() int64 {
 	switch {
-	case kp.usage.Memory == 0:
+	case ks.usage.Memory == 0:
 		return clock.Never
-	case kp.isFull:
-		return kp.checkedAt + minRoomInterval
+	case ks.isFull:
+		return ks.checkedAt + minRoomInterval
 	default:
-		return kp.checkedAt + roomInterval
+		return ks.checkedAt + roomInterval
 	}
 }
