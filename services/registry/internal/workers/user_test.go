@@ -26,6 +26,7 @@ func newUserDirectory(t *testing.T) (*Directory, *registrytest.Env) {
 	env := registrytest.New(t)
 	env.AddShards(t, "router", 1)
 	meshtest.Reply(t, env.Conn, wire.SubjectRouterShard+"*."+wire.VerbSyncWorker, protocol.Empty{})
+	meshtest.Reply(t, env.Conn, wire.SubjectRouterShard+"*."+wire.VerbValidate, wire.ValidateReply{})
 	d := newDirectory(env)
 	var err error
 	d.users, err = users.Open(t.Context(), env.JetStream, nil)
