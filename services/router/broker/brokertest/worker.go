@@ -268,7 +268,10 @@ func (w *worker) crash() {
 func (w *worker) deregister() {
 	w.s.Helper()
 	w.stop()
-	registryRequest[protocol.Empty](w.s, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: w.id})
+	w.mu.Lock()
+	req := clientwire.DeregisterRequest{WorkerID: w.id, Revision: w.revision} // the reply to a late keepalive must not restore it
+	w.mu.Unlock()
+	registryRequest[protocol.Empty](w.s, clientwire.SubjectDeregister, req)
 }
 
 // leave deregisters the only consumer of queue and waits until the router has removed it. The registry
