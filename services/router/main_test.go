@@ -4,10 +4,10 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 func TestMain(m *testing.M) {
-	queue.EnforceTransitions()
+	invariant.Enable()
 	meshtest.Main(m)
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 var printLogs = flag.Bool("logs", false, "add the logs of the services and clients to the trace, and print it even if the test passes")
@@ -85,6 +86,8 @@ func simulate(t *testing.T, seed uint64, b backend, scenario func(*world)) {
 			T: t, random: rand.New(rand.NewPCG(seed, 0)), broker: memory.NewBroker(latency / 2), log: slog.New(slog.DiscardHandler),
 			net: &network{random: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{}},
 		}
+		var firstViolation sync.Once // the same one usually follows at every tick
+		invariant.EnableWith(func(err error) { firstViolation.Do(func() { t.Error(err) }) })
 		if *printLogs {
 			w.log = slog.New(slog.NewTextHandler(&w.trace, &slog.HandlerOptions{Level: slog.LevelInfo}))
 		}

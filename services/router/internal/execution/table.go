@@ -190,6 +190,11 @@ func (t *Table) lookup(id string) *run {
 	if r := t.active[id]; r != nil {
 		return r
 	}
+	return t.load(id)
+}
+
+// load returns the committed state of an execution.
+func (t *Table) load(id string) *run {
 	r := &run{id: id}
 	if value := t.Ledger.Metadata(wire.ExecutionKeyPrefix + id); value != nil {
 		if err := json.Unmarshal(value, &r.ExecutionRecord); err != nil {

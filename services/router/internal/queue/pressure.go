@@ -105,15 +105,20 @@ func (q *Queue) backlogChanged() {
 
 // recount updates fifoState.backlog and fifoState.blocked after a change of g.
 func (q *Queue) recount(g *fifoGroup) {
-	var backlog, blocked int32
+	backlog, blocked := g.counts()
+	state := q.fifo.Edit()
+	state.backlog, state.blocked = state.backlog+backlog-g.backlog, state.blocked+blocked-g.blocked
+	g.backlog, g.blocked = backlog, blocked
+	q.backlogChanged()
+}
+
+// counts returns the current values for g.backlog and g.blocked.
+func (g *fifoGroup) counts() (backlog, blocked int32) {
 	switch n := int32(g.pending.Len()); {
 	case g.isBlocked():
 		blocked = n
 	case n > 0 && StateOf(g.pending.Peek()) != StateUnreadable:
 		backlog = n
 	}
-	state := q.fifo.Edit()
-	state.backlog, state.blocked = state.backlog+backlog-g.backlog, state.blocked+blocked-g.blocked
-	g.backlog, g.blocked = backlog, blocked
-	q.backlogChanged()
+	return backlog, blocked
 }

@@ -3,13 +3,13 @@ package queue
 import (
 	"fmt"
 	"math"
-	"sync/atomic"
 
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 // State is the delivery state of an entry (a stored message) in its shard. It is kept in the
@@ -61,14 +61,9 @@ func setOf(states ...State) (set uint16) {
 	return set
 }
 
-var enforcesTransitions atomic.Bool
-
-// EnforceTransitions makes every later transition panic unless the life cycle allows it. Only tests call it.
-func EnforceTransitions() { enforcesTransitions.Store(true) }
-
 func transition(e *broker.Entry, to State, value any) {
-	if enforcesTransitions.Load() && predecessors[to]&setOf(StateOf(e)) == 0 {
-		panic(fmt.Sprintf("invalid transition of entry %d from state %d to state %d", e.Key, StateOf(e), to))
+	if invariant.IsEnabled() && predecessors[to]&setOf(StateOf(e)) == 0 {
+		invariant.Fail(fmt.Errorf("invalid transition of entry %d from state %d to state %d", e.Key, StateOf(e), to))
 	}
 	e.OwnerTag = uint8(to)
 	e.SetOwnerState(value)

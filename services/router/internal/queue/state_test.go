@@ -4,10 +4,11 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 func TestTransition_RejectsDeliveryOfSettledEntry(t *testing.T) {
-	EnforceTransitions()
+	invariant.Enable()
 	e := new(broker.Entry)
 	MarkSettled(e)
 	defer func() {

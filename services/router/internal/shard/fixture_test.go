@@ -25,15 +25,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 func TestMain(m *testing.M) {
-	queue.EnforceTransitions()
+	invariant.Enable()
 	meshtest.Main(m)
 }
 

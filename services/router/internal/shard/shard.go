@@ -34,6 +34,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 // shard owns one ledger and connects the components that serve its queues. It runs on the ledger's
@@ -99,6 +100,7 @@ type shard struct {
 	reader    shardhost.Reader // loads messages for peeks, exports and recovery
 
 	steps       []step
+	checker     invariant.Checker
 	hasMoreWork bool // the next tick must follow immediately
 }
 

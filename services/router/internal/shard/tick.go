@@ -1,9 +1,11 @@
 package shard
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 // idleInterval is the longest time between two ticks.
@@ -89,6 +91,14 @@ func (sh *shard) newSteps() []step {
 	}
 }
 
+// newChecker returns the checks that tests run after the steps.
+func (sh *shard) newChecker() invariant.Checker {
+	return invariant.Checker{Checks: []func(*invariant.Report){
+		sh.backlog.Check, sh.items.Check, sh.executions.Check,
+		func(r *invariant.Report) { sh.tracker.Check(r, sh.decider.Deliveries()) },
+	}}
+}
+
 // Tick runs the steps and returns the time of the next tick.
 func (sh *shard) Tick(now time.Time) time.Time {
 	sh.setTime(now)
@@ -97,6 +107,11 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	for _, s := range sh.steps {
 		if hasRemote || !s.isRemote {
 			s.run()
+		}
+	}
+	if invariant.IsEnabled() {
+		if err := sh.checker.Tick(); err != nil {
+			invariant.Fail(fmt.Errorf("shard %s violates its invariants:\n%w", sh.ledger.Name(), err))
 		}
 	}
 	next := sh.clock.Now

@@ -41,7 +41,7 @@ func (sh *shard) wire() {
 	sh.wireItems()
 	sh.wireResults()
 	sh.wireRemote()
-	sh.steps = sh.newSteps()
+	sh.steps, sh.checker = sh.newSteps(), sh.newChecker()
 }
 
 func (sh *shard) wireQueues() {

@@ -163,6 +163,30 @@ type Counts struct {
 // Total returns the number of items that have a record.
 func (c Counts) Total() int64 { return c.Absent + c.Pending + c.Failed + c.Skipped }
 
+// add adds (sign 1) or subtracts (sign -1) the items of a record.
+func (c *Counts) add(rec record, sign int64) {
+	n := sign * rec.items
+	if rec.has(flagLost) {
+		c.Lost += n
+	}
+	switch rec.kind {
+	case ledger.RecordPending:
+		c.Pending += n
+	case ledger.RecordAbsence:
+		c.Absent += n
+		if rec.has(flagScheduled) {
+			c.Scheduled += n
+		}
+	case ledger.RecordSkip:
+		c.Skipped += n
+	default:
+		c.Failed += n
+		if rec.has(flagDead) {
+			c.Dead += n
+		}
+	}
+}
+
 // Open indexes the ledger's records. It must be called before any message is added or removed.
 func (t *Table) Open() {
 	t.groups = make(map[string]*group)
@@ -227,7 +251,7 @@ func (t *Table) find(queueName string, id protocol.MessageID) *ledger.Entry {
 
 // count adds (sign 1) or subtracts (sign -1) a record, and returns the state of its execution and its queue.
 func (t *Table) count(rec record, sign int64) (*group, *route) {
-	id, n := scope.ExecutionOf(rec.queue), sign*rec.items
+	id := scope.ExecutionOf(rec.queue)
 	g := t.groups[id]
 	if g == nil {
 		g = &group{routes: make(map[string]*route), errors: make(map[ledger.Key]string)}
@@ -238,29 +262,12 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 		r = &route{records: make(map[protocol.MessageID]*ledger.Entry), skipping: make(map[protocol.MessageID]struct{}), numbered: make(map[uint64]*ledger.Entry)}
 		g.routes[rec.queue] = r
 	}
-	if rec.has(flagLost) {
-		r.Lost += n
+	hadPending := r.Pending != 0
+	if rec.kind == ledger.RecordPending && !hadPending {
+		t.Losses.Watch(rec.queue)
 	}
-	switch rec.kind {
-	case ledger.RecordPending:
-		if r.Pending == 0 {
-			t.Losses.Watch(rec.queue)
-		}
-		if r.Pending += n; r.Pending == n || r.Pending == 0 {
-			t.Idle.Use(rec.queue)
-		}
-	case ledger.RecordAbsence:
-		r.Absent += n
-		if rec.has(flagScheduled) {
-			r.Scheduled += n
-		}
-	case ledger.RecordSkip:
-		r.Skipped += n
-	default:
-		r.Failed += n
-		if rec.has(flagDead) {
-			r.Dead += n
-		}
+	if r.add(rec, sign); hadPending != (r.Pending != 0) {
+		t.Idle.Use(rec.queue)
 	}
 	return g, r
 }

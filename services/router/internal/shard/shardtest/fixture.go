@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
+	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
 // Observer and Listener are the names of the queues of a durable and a non-durable subscriber of
@@ -64,7 +65,7 @@ type Fixture struct {
 // New returns an empty shard whose queues are placed on the builtin store.
 func New(t *testing.T) *Fixture {
 	t.Helper()
-	queue.EnforceTransitions()
+	invariant.Enable()
 	f := &Fixture{
 		Clock: clock.Tick{Now: int64(time.Hour), Wall: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()},
 		Log:   slog.New(slog.DiscardHandler), Settings: wire.DefaultSettings(), Ledger: newLedger(), Builtin: newStore(), t: t,

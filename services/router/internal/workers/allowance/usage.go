@@ -62,3 +62,6 @@ func (u *Usage) ReleaseHold() {
 		u.heldSlots--
 	}
 }
+
+// HeldSlots returns the part of InFlight that Hold has added.
+func (u *Usage) HeldSlots() int { return u.heldSlots }
