@@ -10,17 +10,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
-	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-const (
-	successorCount = 1500
-	smallFrames    = 84 << 10 // a NATS max_payload so small that dead-lettering all successors takes several commits
-)
+const successorCount = 1500 // dead-lettering them takes several commits of smallFrames
 
 func withDivertPolicy(s *wire.Subscription) {
 	s.Type, s.OnDeadLetter = protocol.TypeFIFO, protocol.DeadLetterDivert
@@ -39,41 +34,6 @@ func (f *fixture) publishInGroup(route string, n int) {
 		if refused := protocol.ParseErrorBody(reply.Data); refused != nil {
 			f.Fatal(refused)
 		}
-	}
-}
-
-func (f *fixture) jetStream() jetstream.JetStream {
-	f.Helper()
-	js, err := jetstream.New(f.nc)
-	f.must(err)
-	return js
-}
-
-// readLog returns the frames (one stream message per commit) of a router that has one shard.
-func (f *fixture) readLog() (frames []*jetstream.RawStreamMsg) {
-	f.Helper()
-	stream, err := f.jetStream().Stream(f.timeoutContext(), shardmap.StreamName("router", 0))
-	f.must(err)
-	info := stream.CachedInfo()
-	for seq := uint64(1); seq <= info.State.LastSeq; seq++ {
-		m, err := stream.GetMsg(f.timeoutContext(), seq)
-		f.must(err)
-		frames = append(frames, m)
-	}
-	return frames
-}
-
-// restoreLog creates the router's stream with the given frames, as after a crash.
-func (f *fixture) restoreLog(frames []*jetstream.RawStreamMsg) {
-	f.Helper()
-	js := f.jetStream()
-	_, err := layout.Open(f.timeoutContext(), js, layout.Options{Service: "router", Shards: 1})
-	f.must(err)
-	for _, m := range frames {
-		header := m.Header
-		header.Del(jetstream.ExpectedLastSubjSeqHeader)
-		_, err := js.PublishMsg(f.timeoutContext(), &nats.Msg{Subject: m.Subject, Header: header, Data: m.Data})
-		f.must(err)
 	}
 }
 

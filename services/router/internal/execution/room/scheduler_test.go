@@ -335,3 +335,22 @@ func TestScheduler_AcceptsManyShortRunsBetweenSurveys(t *testing.T) {
 		f.s.Forget(id)
 	}
 }
+
+func TestScheduler_LetsOldestTinyRunsGrowInFullShare(t *testing.T) {
+	for waiting, want := range map[float64]int{88: 64, 91: 0} { // the limit with its overshoot is 90.6%
+		f := newFixture(t)
+		f.add("", Waiting, waiting)
+		tiny := make([]*queue.Queue, 100)
+		for i := range tiny {
+			tiny[i] = f.queue(f.add("", Running, 0.001))
+		}
+		f.survey()
+		for _, q := range tiny {
+			shardtest.Equal(t, q.Name+" is blocked at first", f.s.Blocks(q), true)
+		}
+		f.survey()
+		for i, q := range tiny {
+			shardtest.Equal(t, q.Name+" may grow", !f.s.Blocks(q), i < want)
+		}
+	}
+}
