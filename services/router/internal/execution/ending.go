@@ -81,7 +81,8 @@ func (t *Table) close(r *run, e ending) (err error) {
 	if err := t.admitEnding(r, user, &e); err != nil {
 		return err
 	}
-	r.State, r.Closed, r.User, r.CloseDigest = protocol.ExecutionRunning, t.nowMs(), user, e.digest
+	t.transition(r, protocol.ExecutionRunning, "", "")
+	r.User, r.CloseDigest = user, e.digest
 	t.Ledger.Atomically(outcomeSize, func() {
 		if err = t.setOnEnd(r, e.OnEnd); e.Final != nil {
 			r.Final, r.HasFinal, r.FinalRoute = encodeEnding(e.Final), true, scope.Template(e.Final.Route.Queue)

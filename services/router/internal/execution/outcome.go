@@ -35,11 +35,9 @@ func (t *Table) cancel(r *run, q *wire.ExecutionRequest) error {
 
 // stageCancel stages the cancellation of r. Its messages are discarded after the commit.
 func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cause string) {
-	r.Reason, r.Cause = reason, cause
-	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
-	r.Final, r.Elsewhere = nil, r.Elsewhere || r.KeepsDeadLetters
+	t.transition(r, protocol.ExecutionCancelled, reason, cause)
+	r.cancelledBy, r.Final, r.Elsewhere = actor, nil, r.Elsewhere || r.KeepsDeadLetters
 	r.KeepsDeadLetters = reason == protocol.EndDeadline && slices.ContainsFunc(r.queues, func(name string) bool { return t.mayHaveDeadLetters(r, name) })
-	t.halt(r)
 	t.summaries.update(r, t.Clock)
 	t.Ledger.Atomically(outcomeSize, func() {
 		t.reportOutcome(r, reason, cause)
@@ -75,24 +73,17 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	}
 }
 
-// resume stages that a failed execution has messages again.
-func (t *Table) resume(r *run) {
-	r.isResumed = r.State == protocol.ExecutionFailed
-	r.State, r.Ended, r.Reason, r.Cause, r.FailedItems = protocol.ExecutionRunning, 0, "", "", 0
-	t.put(r)
-}
-
 // end stages the outcome of r, unless it already has that one, and its summary unless it can be resumed.
 func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 	t.Ledger.Atomically(outcomeSize, func() {
 		switch {
 		case r.State != outcome:
-			r.State, r.Ended, r.isResumed = outcome, t.nowMs(), false
+			t.transition(r, outcome, "", "")
+			r.isResumed = false
 			var s protocol.ExecutionStatus
 			if outcome == protocol.ExecutionFailed {
 				r.FailedItems = c.total().Failed
 				t.noteExceededBudgets(r, c)
-				t.halt(r)
 				s = t.status(r, c)
 			}
 			t.reportOutcome(r, s.Reason, s.Cause)

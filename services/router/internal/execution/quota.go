@@ -39,8 +39,7 @@ func (t *Table) FailForQuota(id, cause string) {
 	if r.State != protocol.ExecutionRunning {
 		return
 	}
-	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota, cause
-	t.halt(r)
+	t.transition(r, protocol.ExecutionFailed, protocol.EndQuota, cause)
 	t.Log.Warn("execution failed because it does not fit into the quotas", "execution", id)
 	t.Ledger.Atomically(outcomeSize, func() {
 		t.reportOutcome(r, r.Reason, r.Cause)

@@ -160,7 +160,6 @@ func (s *start) batch(id string) *staging.Start {
 
 // fill completes the record of an execution that has just been opened.
 func (s *start) fill(r *wire.ExecutionRecord) {
-	r.State, r.Closed = protocol.ExecutionRunning, r.Started
 	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.request.RerunOf
 	r.ResumableMs, r.RetentionMs, r.HasFinal = s.request.ResumableMs, s.request.RetentionMs, s.Final != nil
 	if s.Final != nil {
@@ -249,6 +248,7 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 		return err
 	}
 	t.open(r, t.applicationOf(r, s))
+	t.transition(r, protocol.ExecutionRunning, "", "")
 	s.fill(&r.ExecutionRecord)
 	if err = t.setOnEnd(r, s.OnEnd); s.Final != nil {
 		t.ReserveRoute(s.Final.Route.Queue)

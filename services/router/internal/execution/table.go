@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -240,28 +239,6 @@ func (t *Table) updateQueue(r *run, name string) {
 	}
 }
 
-// halt returns which of r's queues deliver nothing. The thresholds of backpressure vary, and a failed execution would otherwise
-// resume whenever they rise.
-func (r *run) halt() queue.Halt {
-	switch {
-	case r.State == protocol.ExecutionCancelled, r.discardsMessages(), r.isOutOfQuota():
-		return queue.HaltAll
-	case r.State == protocol.ExecutionFailed:
-		return queue.HaltFeeders
-	default:
-		return queue.HaltNone
-	}
-}
-
-// halt stops the queues of r, which has just failed or been cancelled, without waiting for the commit.
-func (t *Table) halt(r *run) {
-	for _, name := range r.queues {
-		if q := t.Queues.Lookup(name); q != nil {
-			q.SetHalt(r.halt())
-		}
-	}
-}
-
 // Untrack removes a queue from its execution, unless it still has state.
 func (t *Table) Untrack(queueName string) {
 	r := t.of(queueName)
@@ -305,20 +282,7 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 	t.Start(queueName)
 }
 
-func (t *Table) open(r *run, application string) {
-	if r.State == "" {
-		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), application
-		r.TakesSignals = t.Ledger.Require(format.SignalQueues) == nil
-		r.isLocal = true
-	}
-}
-
 func (t *Table) nowMs() int64 { return t.Clock.Wall / int64(time.Millisecond) }
-
-// isSealed reports whether r accepts no message from any source.
-func (r *run) isSealed() bool { return r.purging || r.Summary != nil }
-
-func (r *run) isClosed() bool { return r.State != "" && r.State != protocol.ExecutionOpen }
 
 // CheckOpen returns EXECUTION_CLOSED or LIMIT_EXCEEDED unless a queue accepts a message. parent is the queue of the
 // running handler that publishes the message, or "" for any other publisher.
