@@ -102,8 +102,7 @@ linters:
         router-common: # every broker needs these packages, so none may depend on what only remote brokers need
           list-mode: lax
           files:
-            - "${base-path}/services/router/internal/{delivery,execution,failure,ingress,queue,staging,stores,topic,workers}/**"
-            - "${base-path}/services/router/internal/shard/{clock,shardenv}/*.go"
+            - "${base-path}/services/router/internal/{clock,delivery,execution,failure,ingress,queue,shardenv,staging,stores,topic,workers}/**"
             - "!$test"
           allow:
             - github.com/waybill-mq/waybill/services/router/broker$

@@ -26,6 +26,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
@@ -33,7 +34,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )

@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 

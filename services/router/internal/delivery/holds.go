@@ -2,8 +2,8 @@ package delivery
 
 import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
 // holdTable records the concurrency slots that busy workers keep occupied after a delivery has ended. A hold expires,

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 // prefetchFixture has a worker with one slot that accepts frames and reports timings.

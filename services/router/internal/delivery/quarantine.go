@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestSummaries_EvictOldestOfFullShare(t *testing.T) {

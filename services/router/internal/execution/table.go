@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/endjob"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
@@ -27,8 +28,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )

@@ -9,8 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 

@@ -13,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
 // rateMesh connects two shards and one worker of the stage "r" to an issuer. Time advances in steps of 1 ms, and the

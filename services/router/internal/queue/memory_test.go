@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/testkit/heaptest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestMemory_QueuedMessagesStayWithinCharge(t *testing.T) {

@@ -3,9 +3,9 @@ package queue
 import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
 // Limiter enforces the rate limits and the group limits of one queue. A queue without them has a nil Limiter, on which

@@ -10,9 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 // limitedShard is a shard with the FIFO queue "q", whose worker finishes each delivery immediately.

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // The limits of the wait before a message that every consumer has refused is offered to one of them again.

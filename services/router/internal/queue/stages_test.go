@@ -6,7 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestStages_ArePersisted(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )

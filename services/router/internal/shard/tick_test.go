@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestTick_DeliversOnlyWithLease(t *testing.T) {
@@ -17,7 +17,9 @@ func TestTick_DeliversOnlyWithLease(t *testing.T) {
 	f := newFixture(t, nil)
 	id, _ := f.publish(orders, "order")
 	held := f.env.Leases
-	f.run(func(*shard) { f.env.Leases = lease.NewManager(lease.Options{Conn: f.conn, Service: "router", Ledgers: 1}) })
+	f.run(func(*shard) {
+		f.env.Leases = lease.NewManager(lease.Options{Conn: f.conn, Service: "router", Ledgers: 1})
+	})
 	deliveries := f.subscribe(orders)
 	f.run(func(sh *shard) { sh.Tick(time.Now()) })
 	f.wantCounts("without the lease", orders, counts{ready: 1, published: 1})

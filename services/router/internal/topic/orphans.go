@@ -3,9 +3,9 @@ package topic
 import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 

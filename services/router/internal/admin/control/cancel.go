@@ -24,7 +24,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 

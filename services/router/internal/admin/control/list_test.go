@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 // The first shard has more messages, which may have started before the second shard's last one.

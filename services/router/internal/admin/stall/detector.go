@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // The values of Detector.Threshold.

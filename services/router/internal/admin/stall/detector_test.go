@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 const checkInterval = DefaultThreshold / checksPerThreshold

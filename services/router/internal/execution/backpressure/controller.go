@@ -7,10 +7,10 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // Limits is the part of limits.Enforcer that this package uses.

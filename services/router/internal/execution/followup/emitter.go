@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
@@ -24,7 +25,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )

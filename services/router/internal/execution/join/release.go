@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // These limits keep a large number of joins or results from delaying the shard's other work.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // The pause between two surveys is the longer of an interval and a time per run, which limits their share of the CPU.

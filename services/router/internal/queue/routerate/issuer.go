@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // demandInterval is the shortest time between two demands for a group.

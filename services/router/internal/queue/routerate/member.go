@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // maxProbes limits the groups of one queue that wait for a first reply of the issuer.

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
 const (

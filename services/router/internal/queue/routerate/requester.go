@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // Requester obtains permits for the queues of one shard. The shard calls Tick before each dispatch and Flush after it,

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // DepthCache holds the last polled depths of this router's remote queues. Gauges are computed from

@@ -6,7 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // Queue is a snapshot of a shard's queue on one remote broker.

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -20,8 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/remote/idle"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 const (
