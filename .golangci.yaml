@@ -326,7 +326,7 @@ linters:
           - prealloc
           - tagliatelle     # JSON formats of other systems
           - unparam
-      - path: (^|/)(brokertest|test|tools)/ # test support and release code outside _test.go files
+      - path: (^|/)(test|tools)/ # test support and release code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
       - path: (^|/)test/sim/ # sleeping is exact under fake time
         linters: [forbidigo]

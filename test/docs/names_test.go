@@ -11,7 +11,7 @@ import (
 const (
 	requirementsPage = "docs/development/requirements.md"
 	threatsPage      = "docs/development/threats.md"
-	conformanceDir   = "services/router/broker/brokertest"
+	conformanceDir   = "test/brokers/brokertest"
 )
 
 var (

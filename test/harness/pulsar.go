@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 // OnPulsar returns the `waybill up` arguments that place all queues in a Pulsar namespace, with a

@@ -14,9 +14,9 @@ TEST_ALL_PARTS := test lint test-other test-race test-race-suites test-sim test-
 	test-security test-languages test-relay test-console test-contracts test-deploy test-release test-archives test-docs
 
 # Other targets name these packages and run all of their tests. test-other runs every other package.
-NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release ./test/deploy ./test/docs/site \
+NAMED_PACKAGES := ./tools/release ./test/deploy ./test/docs/site \
 	$(addprefix ./test/api/,http polyglot protocol relay) \
-	$(addprefix ./test/brokers/,artemis conformance mixed pulsar rabbitmq rabbitmq/cluster redis) \
+	$(addprefix ./test/brokers/,artemis conformance live mixed pulsar rabbitmq rabbitmq/cluster redis) \
 	$(addprefix ./test/deploy/,kubernetes skew stocknats) \
 	$(addprefix ./test/faults/,chaos cluster scale storage) \
 	$(addprefix ./test/operations/,alerts console security)
@@ -79,7 +79,7 @@ test-scale:
 	$(SUITETEST) ./test/faults/scale -skip ^TestSoak
 
 test-rabbitmq:
-	$(SUITETEST) ./test/brokers/rabbitmq ./services/router/broker/brokertest/live -skip ^TestSoak
+	$(SUITETEST) ./test/brokers/rabbitmq ./test/brokers/live -skip ^TestSoak
 	$(SUITETEST) ./test/faults/chaos -run RabbitMQ
 
 test-artemis:

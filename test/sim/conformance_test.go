@@ -11,9 +11,9 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 )
 
 // TestConformance runs each conformance case on its own mesh.

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 func TestLargeHeadOfLine(t *testing.T) {

@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/repo"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 // topicAddressDeleted checks that after a topic's address is deleted on the broker, the mesh

@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

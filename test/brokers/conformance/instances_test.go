@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 )
 
 // TestBuiltin_Secured runs the suite with TLS, authentication and least-privilege users. With two

@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -5,9 +5,9 @@ package pulsar_test
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 func TestLargeHeadOfLine(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -11,10 +11,10 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -5,9 +5,9 @@ package rabbitmq_test
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 func TestLargeHeadOfLine(t *testing.T) {

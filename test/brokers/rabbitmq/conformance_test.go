@@ -9,12 +9,12 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 

@@ -5,11 +5,11 @@ package redis_test
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	"github.com/waybill-mq/waybill/services/router/broker/redis"
+	"github.com/waybill-mq/waybill/test/brokers/brokertest"
 	"github.com/waybill-mq/waybill/test/brokers/conformance"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 )
 
 func TestConformance(t *testing.T) {

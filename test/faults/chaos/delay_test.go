@@ -5,7 +5,7 @@ package chaos_test
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
