@@ -131,11 +131,16 @@ func (c *runCommand) warmUpJIT(ctx context.Context, r *report) error {
 	return nil
 }
 
-// measureAll runs every scenario on every system, once in each of its rounds.
+// measureAll runs every scenario on every system, once in each of its rounds. The order of the systems alternates, so
+// that a machine or broker that is getting faster or slower favors none of them.
 func (c *runCommand) measureAll(ctx context.Context, r *report) error {
+	order := slices.Clone(r.systems)
 	for round := range tracingRoundFactor * r.Settings.Rounds {
+		if round > 0 {
+			slices.Reverse(order)
+		}
 		for i := range r.scenarios {
-			for _, sys := range r.systems {
+			for _, sys := range order {
 				if !r.scenarios[i].runsOn(sys) || round >= r.scenarios[i].rounds(&r.Settings) {
 					continue
 				}
