@@ -60,12 +60,12 @@ func pipeline(executions uint64) func(ctx context.Context, m *measurement) ([]fl
 	})
 }
 
-// firstResultRuns is the number of executions that firstResult measures, one after another. One more precedes them,
-// from which the router learns the stages.
+// firstResultRuns is the number of executions whose median firstResult reports. They run one after another.
 const firstResultRuns = 3
 
 // firstResult measures the median milliseconds from the first publish of a new execution until the item reaches the last
-// stage. The workers are already running. A direct client creates no queues, because its executions share them.
+// stage, and separately those of the first execution after the server's start. The workers are already running. A direct
+// client creates no queues, because its executions share them.
 func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]float64, error) {
 	calls := make(chan struct{}, (1+firstResultRuns)*pipelineStages)
 	err := p.work(ctx, work{handle: func([]byte) outcome {
@@ -93,7 +93,7 @@ func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]floa
 		}
 		return len(times), nil
 	})
-	return []float64{median(times[1:])}, err
+	return []float64{median(times[1:]), times[0]}, err
 }
 
 // onPipeline returns a scenario that calls run with the pipeline of the measured system.

@@ -135,7 +135,7 @@ func runScenarios(s settings) []scenario {
 			systems: meshOnly, once: true, memoryMiB: largeRunMemory, extraTime: 3 * s.Timeout, run: onMesh(largeRun),
 		},
 		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
-		{name: firstResultScenario, title: "three-stage pipeline, first result of a new execution", rows: []row{{"", "ms"}}, systems: meshOnly, run: onPipeline(firstResultRuns, firstResult)},
+		{name: firstResultScenario, title: "three-stage pipeline, first result of a new execution", rows: []row{{"", "ms"}, {"first after the start", "ms"}}, systems: meshOnly, run: onPipeline(firstResultRuns, firstResult)},
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
 		scalingScenario(3, 0),
