@@ -9,9 +9,7 @@ func (t *Table) Check(r *invariant.Report) {
 	for e := range t.Ledger.Records() {
 		r.Visit()
 		if e.RecordKind().IsItem() && !e.IsLeaving() {
-			c := byQueue[e.Queue.Name]
-			c.add(t.recordOf(e), 1)
-			byQueue[e.Queue.Name] = c
+			byQueue[e.Queue.Name] = byQueue[e.Queue.Name].with(t.recordOf(e), 1)
 			r.Forbid(e.Queue.Name, "an item record is not counted", t.routeOf(e.Queue.Name) == nil)
 		}
 	}

@@ -163,8 +163,8 @@ type Counts struct {
 // Total returns the number of items that have a record.
 func (c Counts) Total() int64 { return c.Absent + c.Pending + c.Failed + c.Skipped }
 
-// add adds (sign 1) or subtracts (sign -1) the items of a record.
-func (c *Counts) add(rec record, sign int64) {
+// with returns c plus (sign 1) or minus (sign -1) the items of a record.
+func (c Counts) with(rec record, sign int64) Counts {
 	n := sign * rec.items
 	if rec.has(flagLost) {
 		c.Lost += n
@@ -185,6 +185,7 @@ func (c *Counts) add(rec record, sign int64) {
 			c.Dead += n
 		}
 	}
+	return c
 }
 
 // Open indexes the ledger's records. It must be called before any message is added or removed.
@@ -266,7 +267,8 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 	if rec.kind == ledger.RecordPending && !hadPending {
 		t.Losses.Watch(rec.queue)
 	}
-	if r.add(rec, sign); hadPending != (r.Pending != 0) {
+	r.Counts = r.with(rec, sign)
+	if hadPending != (r.Pending != 0) {
 		t.Idle.Use(rec.queue)
 	}
 	return g, r
