@@ -7,14 +7,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/invariant"
 )
 
-// census counts deliveries by Stage.
-type census [stageRecording + 1]int
+// stageCounts counts deliveries by Stage.
+type stageCounts [stageRecording + 1]int
 
 // Check recomputes the counts of the tracker, the queues and the consumers from the deliveries. deciding lists those
 // that await the retry service, because their entries may have left the stores; see Drop.
 func (tr *Tracker) Check(r *invariant.Report, deciding []*Delivery) {
-	var total census
-	byQueue, running, rivals := make(map[*queue.Queue]census), make(map[*queue.Consumer]int), make(map[*queue.Queue]int)
+	var total stageCounts
+	byQueue, running, rivals := make(map[*queue.Queue]stageCounts), make(map[*queue.Consumer]int), make(map[*queue.Queue]int)
 	for d := range tr.checkEntries(r, slices.Concat(deciding, tr.overdue)) {
 		if d.isRival {
 			rivals[d.Queue]++

@@ -2,8 +2,8 @@ package queue
 
 import "github.com/waybill-mq/waybill/services/router/invariant"
 
-// census counts the entries of one queue.
-type census struct {
+// entryCounts counts the entries of one queue.
+type entryCounts struct {
 	byState      [len(predecessors)]int32
 	pausedUnique int32
 }
@@ -11,7 +11,7 @@ type census struct {
 // Check recomputes the counts of the backlog and of each queue from the states of the entries.
 func (bl *Backlog) Check(r *invariant.Report) {
 	var paused, prefetchedBytes int
-	byQueue := make(map[string]census)
+	byQueue := make(map[string]entryCounts)
 	for e := range bl.Stores.Scan() {
 		r.Visit()
 		c, state := byQueue[e.Queue.Name], StateOf(e)
@@ -42,7 +42,7 @@ func (bl *Backlog) Check(r *invariant.Report) {
 	}
 }
 
-func (q *Queue) checkCounts(r *invariant.Report, c census) {
+func (q *Queue) checkCounts(r *invariant.Report, c entryCounts) {
 	recovering := q.recovering.Get()
 	r.Equal(q.Name, "prefetched", q.prefetched, c.byState[StatePrefetched])
 	r.Equal(q.Name, "unreadable", q.unreadable, c.byState[StateUnreadable])
