@@ -107,7 +107,7 @@ func (s *suite) lateRefused() {
 	}
 	s.expectClosed(s.execution, "item", late(failed.token())...)
 	s.expectClosed(s.execution, "item", late("invalid")...)
-	s.expectClosed(s.execution+"-unknown", "item", late(second.token())...)
+	s.expectClosed(s.execution+"b", "item", late(second.token())...)
 	s.cancelExecution(s.execution)
 	s.expectClosed(s.execution, "item", late(second.token())...)
 	equal(s, "dead letters", len(s.deadLetters(s.execution, "item")), 0)

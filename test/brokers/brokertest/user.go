@@ -42,6 +42,7 @@ var unrestrictedCases = []string{
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
 	"Isolation", "ExecutionSimilarIDs", "OnEnd_InEachShard", "Result_PerNamespace", "Start_Rerun",
+	"Deadline_KeepsDeadLetters", "Deadline_EndsWaitOfFailedRun",
 	// These use routes with a dot, which belong to applications.
 	"Names", "TopicNames", "RouteForms", "DeadLettersByApplication", "Declaration_RegroupsBacklog", "Declaration_OnceFieldCoversBacklog",
 	// These set the options of a route in all executions.
