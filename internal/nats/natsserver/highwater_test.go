@@ -138,10 +138,13 @@ func TestHighWater_IgnoresLossOfUnsyncedWrites(t *testing.T) {
 	check(t, err)
 	defer mustStop(t, second)
 	awaitThirdMarked(t, dir)
+	marks, err := os.ReadFile(marksFile(dir))
+	check(t, err)
 	_, err = mustConnect(t, second).Publish(meshtest.Context(t), "s.d", make([]byte, 100))
 	check(t, err)
 
 	powerCut := crashCopy(t, dir)
+	check(t, os.WriteFile(marksFile(powerCut), marks, 0o600)) // the server's first check may have synced and marked s.d
 	check(t, truncateBy(firstBlock(powerCut, registryStream), 20))
 	mustStart(t, powerCut)
 }
