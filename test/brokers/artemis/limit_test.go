@@ -31,10 +31,12 @@ func TestFrameLimit_CanBeRaised(t *testing.T) {
 // frameLimit is the default of stompMaxFrameSize.
 const frameLimit = 1 << 20
 
-// newLimitedFixture starts a mesh on the acceptor that has the default frame limit.
+// newLimitedFixture starts a mesh on the acceptor that has the default frame limit. The broker is private, because the
+// tests of the shared one fail if its log shows a refused frame.
 func newLimitedFixture(t *testing.T) *fixture {
 	t.Helper()
-	return newFixture(t, shared(t), shared(t).PlainURL())
+	server := live.StartArtemis(t)
+	return newFixture(t, server, server.PlainURL())
 }
 
 func TestFrameLimit_RefusesOnlyLargeMessages(t *testing.T) {
