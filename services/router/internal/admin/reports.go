@@ -23,7 +23,9 @@ import (
 
 const (
 	backgroundInterval = 5 * time.Second // minimum pause between two rounds of broker queries
-	// depthRefreshPauseFactor is the minimum ratio of the pause between refreshes to the duration
+	// maxPause keeps one round on a slow broker from freezing the gauges and the stall detection long after its recovery.
+	maxPause = 30 * time.Second
+	// depthRefreshPauseFactor is the ratio of the pause between refreshes to the duration
 	// of a refresh. It limits the load on brokers with many queues.
 	depthRefreshPauseFactor = 10
 	checkPauseFactor        = 2 // the same ratio for the pause between rounds of RunChecks
@@ -175,12 +177,12 @@ func (r *Reports) RunChecks(ctx context.Context) {
 	})
 }
 
-// repeat calls f until ctx ends. It pauses for pauseFactor times the duration of the last call, and
-// at least for interval.
+// repeat calls f until ctx ends. It pauses for pauseFactor times the duration of the last call, but
+// at least for interval and at most for maxPause.
 func repeat(ctx context.Context, interval time.Duration, pauseFactor int, f func()) {
 	for wait := interval; mesh.Sleep(ctx, wait); {
 		began := time.Now()
 		f()
-		wait = max(interval, time.Duration(pauseFactor)*time.Since(began))
+		wait = max(interval, min(time.Duration(pauseFactor)*time.Since(began), maxPause))
 	}
 }
