@@ -4,6 +4,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // The interfaces in this file describe the components that are built on this package. The queues call them through
@@ -13,6 +14,8 @@ import (
 type Shard interface {
 	// OnQueueCreated is called for each new queue.
 	OnQueueCreated(name string)
+	// RankOf returns the place of a queue in the lines for slots.
+	RankOf(name string) workers.Rank
 	// OnSettling is called with the arguments of Backlog.Settle before it stages the settlement.
 	OnSettling(e *broker.Entry, q *Queue, counter ledger.Counter)
 	// ResumePaused adds a paused entry to its queue when it is due.

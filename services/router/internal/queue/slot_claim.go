@@ -15,7 +15,8 @@ type slotClaim struct {
 
 	hasSlot, awaitsSlot bool
 	depth               int32           // valid if hasSlot; any shard may write it while awaitsSlot is set
-	onGranted           func(depth int) // created on first use
+	onGranted           func(depth int) // created on first use, like rank
+	rank                workers.Rank
 }
 
 // isWaiting reports whether the queue is in the line for a slot. cl may be nil.
@@ -42,6 +43,7 @@ func (cl *slotClaim) reserve(maxDepth int) bool {
 	}
 	tb := cl.queue.table
 	if cl.onGranted == nil {
+		cl.rank = tb.Shard.RankOf(cl.queue.Name)
 		resume := func() {
 			cl.hold(tb)
 			if tb.Owns(cl.queue) {
@@ -53,7 +55,7 @@ func (cl *slotClaim) reserve(maxDepth int) bool {
 			tb.Stores.Post(resume) // if the shard has closed, closing the account frees the slot
 		}
 	}
-	depth, ok := cl.account.Acquire(maxDepth, cl.onGranted)
+	depth, ok := cl.account.Acquire(cl.rank, maxDepth, cl.onGranted)
 	if cl.awaitsSlot = !ok; ok {
 		cl.depth = int32(depth)
 		cl.hold(tb)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"unique"
 
 	"github.com/nats-io/nats.go"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Executions returns the executions of the open shard.
@@ -63,6 +65,15 @@ func (sh *shard) wireExecutions() {
 func (sh *shard) OnQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
+}
+
+// RankOf implements queue.Shard.
+func (sh *shard) RankOf(name string) workers.Rank {
+	r := sh.executions.ActiveRecord(scope.ExecutionOf(name))
+	if r.StartDigest == "" {
+		return workers.Rank{User: unique.Make(r.User)}
+	}
+	return workers.Rank{User: unique.Make(r.User), Started: r.Started}
 }
 
 // FirstWrite implements broker.Shard.

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Fakes holds a fake of each shared interface in the packages shardenv and queue. Their fields supply their results.
@@ -56,6 +57,9 @@ func (s *Shard) Current() wire.Settings { return s.f.Settings }
 
 // OnQueueCreated does nothing.
 func (*Shard) OnQueueCreated(string) {}
+
+// RankOf returns the zero Rank.
+func (*Shard) RankOf(string) workers.Rank { return workers.Rank{} }
 
 // OnConsumerAttached does nothing.
 func (*Shard) OnConsumerAttached(*queue.Queue) {}

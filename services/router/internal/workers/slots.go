@@ -1,7 +1,6 @@
 package workers
 
 import (
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -11,25 +10,19 @@ import (
 
 // Slots is the concurrency limit and the prefetch allowance of one subscription to all executions, or of all jobs of one
 // worker. Their queues are spread over the shards, so all shards of the router share it. Each delivery occupies one slot.
-// Queues that find no free slot wait in one line, which makes them take turns. It is safe for concurrent use.
+// Queues that find no free slot wait in one line. It is safe for concurrent use.
 //
 // The depth of a slot is its distance beyond the concurrency. It is positive only for a prefetched delivery.
 type Slots struct {
 	mu      sync.Mutex
 	limit   int
 	usage   allowance.Usage
-	now     int64        // the latest time of any account
-	waiting []slotWaiter // empty, or there is no room for the first
+	now     int64 // the latest time of any account
+	waiting line  // empty, or there is no room for the first
 
 	// Copies that shards read without the lock.
 	isFull    atomic.Bool
 	allowance atomic.Int32
-}
-
-type slotWaiter struct {
-	account  *SlotAccount
-	maxDepth int
-	granted  func(depth int)
 }
 
 // SlotAccount records the slots that one shard holds, so that they can be freed when it closes. Only that shard may
@@ -60,9 +53,8 @@ func (s *Slots) LastAllowance() int { return int(s.allowance.Load()) }
 // would otherwise starve.
 func (s *Slots) grantAndUnlock() {
 	defer s.mu.Unlock()
-	for len(s.waiting) > 0 && s.usage.HasRoom(s.limit, s.waiting[0].maxDepth, s.now) {
-		next := s.waiting[0]
-		s.waiting[0], s.waiting = slotWaiter{}, s.waiting[1:]
+	for next := s.waiting.first(); next != nil && s.usage.HasRoom(s.limit, next.maxDepth, s.now); next = s.waiting.first() {
+		s.waiting.removeFirst()
 		next.granted(next.account.takeLocked())
 	}
 	s.isFull.Store(s.usage.InFlight >= s.limit)
@@ -92,11 +84,11 @@ func (a *SlotAccount) takeLocked() (depth int) {
 
 // Acquire takes a slot of at most maxDepth, and returns its depth. If there is none, it returns false and joins the
 // line. granted is then called once the account has the slot. It runs with a lock held, so it must only enqueue an event.
-func (a *SlotAccount) Acquire(maxDepth int, granted func(depth int)) (depth int, ok bool) {
+func (a *SlotAccount) Acquire(rank Rank, maxDepth int, granted func(depth int)) (depth int, ok bool) {
 	s := a.lock()
 	defer s.grantAndUnlock()
-	if len(s.waiting) > 0 || !s.usage.HasRoom(s.limit, maxDepth, s.now) {
-		s.waiting = append(s.waiting, slotWaiter{a, maxDepth, granted})
+	if s.waiting.first() != nil || !s.usage.HasRoom(s.limit, maxDepth, s.now) {
+		s.waiting.add(rank, &slotWaiter{account: a, maxDepth: maxDepth, granted: granted})
 		return 0, false
 	}
 	return a.takeLocked(), true
@@ -142,7 +134,7 @@ func (a *SlotAccount) ReleaseHold() {
 func (a *SlotAccount) Close() {
 	s := a.lock()
 	defer s.grantAndUnlock()
-	s.waiting = slices.DeleteFunc(s.waiting, func(w slotWaiter) bool { return w.account == a })
+	s.waiting.removeAccount(a)
 	s.usage.InFlight -= a.taken
 	for range a.holds {
 		s.usage.ReleaseHold()

@@ -2,8 +2,10 @@ package workers
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
+	"unique"
 
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
@@ -17,7 +19,7 @@ func TestSlots_GrantsInOrderAcrossShards(t *testing.T) {
 	var granted []string
 	acquire := func(account *SlotAccount, name string, want bool) {
 		t.Helper()
-		if _, got := account.Acquire(0, func(int) { granted = append(granted, name) }); got != want {
+		if _, got := account.Acquire(Rank{}, 0, func(int) { granted = append(granted, name) }); got != want {
 			t.Fatalf("acquiring for %s: got %t, want %t", name, got, want)
 		}
 	}
@@ -57,7 +59,7 @@ func TestSlots_PrefetchDoesNotStarveWaiterThatNeedsFreeSlot(t *testing.T) {
 	record := func(depth int) { depths = append(depths, depth) }
 	a.Force()
 	for _, maxDepth := range []int{allowance.Max, 0, allowance.Max} {
-		if depth, ok := b.Acquire(maxDepth, record); ok {
+		if depth, ok := b.Acquire(Rank{}, maxDepth, record); ok {
 			record(depth)
 		}
 	}
@@ -65,5 +67,35 @@ func TestSlots_PrefetchDoesNotStarveWaiterThatNeedsFreeSlot(t *testing.T) {
 	b.Release(nil)
 	if want := []int{1, 0, 1}; !slices.Equal(depths, want) {
 		t.Errorf("got slots with the depths %v, want %v", depths, want)
+	}
+}
+
+func TestSlots_ServeOlderRunsFirstAndUsersInTurn(t *testing.T) {
+	t.Parallel()
+	type queue struct {
+		name, user string
+		started    int64
+	}
+	for want, queues := range map[string][]queue{
+		"o o o y o o o m o o o y": {{"y", "a", 3}, {"m", "a", 2}, {"o", "a", 1}},
+		"o b o b o b y b o b o b": {{"y", "a", 3}, {"o", "a", 1}, {"b", "b", 9}},
+		"x r y r x r y r x r y r": {{"x", "a", 0}, {"y", "a", 0}, {"r", "a", 1}},
+	} {
+		var slots Slots
+		account := slots.Open(new(clock.Tick))
+		var granted []string
+		var latest queue
+		wait := func(q queue) {
+			account.Acquire(Rank{unique.Make(q.user), q.started}, 0, func(int) { granted, latest = append(granted, q.name), q })
+		}
+		for _, q := range queues {
+			wait(q)
+		}
+		for slots.SetLimit(1); len(granted) < 12; account.Release(nil) {
+			wait(latest)
+		}
+		if got := strings.Join(granted, " "); got != want {
+			t.Errorf("got the grants %q, want %q", got, want)
+		}
 	}
 }
