@@ -247,6 +247,11 @@ func (u Usage) Add(other Usage) Usage {
 	return Usage{Memory: u.Memory + other.Memory, Storage: u.Storage + other.Storage}
 }
 
+// Sub returns u without other.
+func (u Usage) Sub(other Usage) Usage {
+	return Usage{Memory: u.Memory - other.Memory, Storage: u.Storage - other.Storage}
+}
+
 // VerbCountDelayed is sent by a router shard to its retry shard: DelayedCountRequest → DelayedCountReply.
 const VerbCountDelayed = "count-delayed"
 
@@ -285,11 +290,18 @@ type RunLoad struct {
 	Failed      Usage  `json:"failed,omitzero"`
 	Waiting     Usage  `json:"waiting,omitzero"`
 	// Queued is the usage of the runs that have not failed, and have no acknowledged message yet.
-	Queued    Usage    `json:"queued,omitzero"`
-	Running   RunClass `json:"running,omitzero"`
-	Throttled RunClass `json:"throttled,omitzero"` // by a rate limit
-	// IsMoving reports that a running or throttled run has work that needs no further room.
-	IsMoving bool `json:"is_moving,omitempty"`
+	Queued  Usage    `json:"queued,omitzero"`
+	Running RunClass `json:"running,omitzero"`
+	// Owed is what the runs have added while their application was full, apart from the borrower. OwedByIdle is the same for
+	// the runs that cannot use a loan now.
+	Owed       Usage `json:"owed,omitzero"`
+	OwedByIdle Usage `json:"owed_by_idle,omitzero"`
+	// Claim is the first of the runs that need a loan, or nil.
+	Claim *RunClaim `json:"claim,omitempty"`
+
+	// Only 0.4.0 sets Throttled, for the runs that wait for a rate limit, and IsMoving.
+	Throttled RunClass `json:"throttled,omitzero"`
+	IsMoving  bool     `json:"is_moving,omitempty"`
 }
 
 // Total returns the usage of all runs of l.
@@ -300,11 +312,18 @@ func (l *RunLoad) Total() Usage {
 // RunClass describes runs that compete for room.
 type RunClass struct {
 	Usage Usage `json:"usage,omitzero"`
-	// First holds the two runs with the highest rank.
+	// First is set only by 0.4.0.
 	First []RankedRun `json:"first,omitempty"`
 }
 
-// RankedRun identifies a run for which the others may have to leave room.
+// RunClaim identifies a run that needs a loan.
+type RunClaim struct {
+	ID      string `json:"id"`
+	Started int64  `json:"started"`           // Unix milliseconds
+	LentAt  int64  `json:"lent_at,omitempty"` // when its current loan began, likewise
+}
+
+// RankedRun identifies a run for which 0.4.0 leaves room.
 type RankedRun struct {
 	ID      string `json:"id"`
 	Started int64  `json:"started"` // Unix milliseconds

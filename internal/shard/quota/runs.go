@@ -9,20 +9,23 @@ import (
 // minRunShareDivisor leaves runs a part of a quota that other data has filled, so that they can finish within the reserve.
 const minRunShareDivisor = 16
 
-const (
-	// RunLimit is the part of a share that a user's runs may fill. The rest is for jobs and topics.
-	RunLimit = 7.0 / 8
-	// maxLoan is the part of a share that runs can borrow from the reserve for follow-ups, beyond RunLimit.
-	maxLoan = float64(IdleReserve-NoReserve) - minimumShareRoom
-)
+// RunLimit is the part of a share that a user's runs may fill without a loan. The rest is for jobs and topics.
+const RunLimit = 7.0 / 8
 
-// RoomForRuns returns the part of the quotas that a user's runs can use while they hold the given amount, and the part that
-// they could use in an empty mesh. Zero means unknown.
-func (t *Tracker) RoomForRuns(share Share, held wire.Usage) (now, most wire.Usage) {
-	user := share.usage()
-	now.Memory, most.Memory = t.memory.roomForRuns(user.Memory, held.Memory)
-	now.Storage, most.Storage = t.storage.roomForRuns(user.Storage, held.Storage)
-	return now, most
+// RunRoom is the part of the quotas that is available to a user's runs. Zero means unknown.
+type RunRoom struct {
+	Share   wire.Usage // what other users, and the user's jobs, topics and history, leave
+	Most    wire.Usage // the Share in an empty mesh
+	Ceiling wire.Usage // the Share with the reserve for follow-ups
+}
+
+// RoomForRuns returns the room of a user's runs while they hold the given amount.
+func (t *Tracker) RoomForRuns(share Share, held wire.Usage) (r RunRoom) {
+	user, reserve := share.usage(), share.MaxRatio(IdleReserve)-float64(NoReserve)
+	r.Share.Memory, r.Most.Memory = t.memory.roomForRuns(user.Memory, held.Memory)
+	r.Share.Storage, r.Most.Storage = t.storage.roomForRuns(user.Storage, held.Storage)
+	r.Ceiling = r.Share.Add(wire.Usage{Memory: int64(reserve * float64(r.Most.Memory)), Storage: int64(reserve * float64(r.Most.Storage))})
+	return r
 }
 
 func (b *budget) roomForRuns(user, held int64) (now, most int64) {
@@ -49,7 +52,7 @@ func (t *Tracker) fits(b *budget, of func(wire.Usage) int64, held, cost wire.Usa
 	}
 	runs, _ := t.runsOf(share, of)
 	_, most := b.roomForRuns(user, runs)
-	loan := int64(min(float64(runs)-RunLimit*float64(most), maxLoan*float64(most)))
+	loan := runs - int64(RunLimit*float64(most))
 	if user != noUser {
 		user = max(0, user-loan)
 	}

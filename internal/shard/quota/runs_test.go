@@ -14,10 +14,10 @@ func TestAdmit_IgnoresLoanOfRuns(t *testing.T) {
 	}{
 		"no loan":                {runs: 4000, want: 2400},
 		"a loan":                 {runs: 7000, want: 800},
-		"beyond the largest":     {runs: 8500, want: 300},
+		"several loans":          {runs: 9500, want: 800},
 		"a user's loan":          {publisher: "a", owner: "a", runs: 6000, want: 700},
 		"another user's loan":    {publisher: "b", owner: "a", runs: 6000, want: 400},
-		"a user at its reserves": {publisher: "a", owner: "a", runs: 7700},
+		"a user at its reserves": {publisher: "a", owner: "a", runs: 7700, want: 700},
 	} {
 		for _, unit := range []wire.Usage{{Memory: 1}, {Storage: 1}} {
 			times := func(n int64) wire.Usage { return wire.Usage{Memory: n * unit.Memory, Storage: n * unit.Storage} }

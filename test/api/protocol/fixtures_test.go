@@ -33,7 +33,7 @@ var documents = []any{
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.EndingMessage{}, wire.RouteTiming{}, wire.Removals{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
 	clientwire.CompletedDelivery{}, wire.FunctionInfo{}, clientwire.FunctionSpec{}, wire.FunctionsPage{}, wire.FunctionsRequest{},
 	clientwire.RegisterRequest{}, clientwire.Application{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{},
-	wire.RunLoad{}, wire.RunClass{}, wire.RankedRun{}, protocol.PublishAck{},
+	wire.RunLoad{}, wire.RunClass{}, wire.RankedRun{}, wire.RunClaim{}, protocol.PublishAck{},
 	wire.StorageRequest{}, wire.Storage{},
 	clientwire.ShardInfo{}, wire.PolicyRequest{},
 	wire.StoredOptions{}, wire.RouteDepth{}, wire.QueueStall{}, wire.IncompatibleMessages{},

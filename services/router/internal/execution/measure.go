@@ -7,11 +7,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/capacity"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
 )
 
 // growingRecords lists the records that handlers add, and that only the progress of their own execution can free.
-var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait, ledger.RecordSignal, ledger.RecordValue}
+var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait, ledger.RecordSignal}
 
 // otherRecords lists the remaining records of an execution without a summary.
 var otherRecords = slices.DeleteFunc(slices.Concat(workingRecords, retainedRecords, []ledger.RecordKind{ledger.RecordOutbox}),
@@ -54,7 +55,7 @@ func (t *Table) Measure(m *room.Run) bool {
 		return false
 	}
 	if m.User, m.Size = r.User, t.Ledger.RecordUsage(r.id, growingRecords...); m.CountsMessages {
-		m.Size = t.usageOf(r)
+		m.Size = t.usageOf(r).Sub(t.Ledger.RecordUsage(r.id, ledger.RecordValue)) // early signals count like jobs
 	}
 	var successes, setbacks uint64
 	for _, name := range r.queues {
@@ -65,16 +66,16 @@ func (t *Table) Measure(m *room.Run) bool {
 	reasons, isMoving := t.waitsOf(r)
 	m.IsMoving, m.IsBlocked = m.Progress.Observe(successes, setbacks, t.Clock.Now) && isMoving, slices.Contains(reasons, protocol.WaitRoom)
 	m.IsOversized = r.isOutOfQuota() || m.IsOversized && r.State == protocol.ExecutionOpen
-	reasons = slices.DeleteFunc(reasons, func(w protocol.WaitReason) bool { return w == protocol.WaitRoom || w == protocol.WaitSignal })
+	needsOther := func(w protocol.WaitReason) bool {
+		return w != protocol.WaitRoom && w != protocol.WaitSignal && w != protocol.WaitRate
+	}
 	switch {
-	case r.State == protocol.ExecutionFailed:
-		m.Class = room.Failed
-	case slices.Equal(reasons, []protocol.WaitReason{protocol.WaitRate}):
-		m.Class = room.Throttled
-	case len(reasons) == 0 && (m.IsMoving || m.IsBlocked):
-		m.Class = room.Running
+	case r.State == protocol.ExecutionFailed, m.IsOversized:
+		m.Class = capacity.Failed
+	case (m.IsMoving || m.IsBlocked) && !slices.ContainsFunc(reasons, needsOther):
+		m.Class = capacity.Running
 	default:
-		m.Class = room.Waiting
+		m.Class = capacity.Waiting
 	}
 	return true
 }

@@ -144,7 +144,7 @@ func (ad *Admission) Fullness(execution string) float64 {
 }
 
 // RoomForRuns implements room.Quotas.
-func (ad *Admission) RoomForRuns(user string, held wire.Usage) (now, most wire.Usage) {
+func (ad *Admission) RoomForRuns(user string, held wire.Usage) quota.RunRoom {
 	return ad.Limits.Tracker.RoomForRuns(ad.ShareOf(user, wire.Usage{}), held)
 }
 

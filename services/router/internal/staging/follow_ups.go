@@ -25,6 +25,7 @@ type FollowUps struct {
 	Count, Bytes int64
 	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
 	HasOnceKeys  bool
+	HasRoom      bool  // the scheduler of runs counts them, and has admitted them
 	ResultBytes  int64 // of the parent's result, if a join or the execution keeps it
 }
 
@@ -47,7 +48,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 		if name == f.Parent.Queue.Name {
 			pending = max(0, pending-1)
 		}
-		if held = held.Add(ledger.EstimateUsage(messages, bytes)).Add(pendingUsage(pending)); messages+pending > 0 {
+		if held = held.Add(ledger.EstimateUsage(messages, bytes)).Add(pendingUsage(pending)); messages+pending > 0 && !f.HasRoom {
 			allowance = quota.Reserve
 		}
 		otherMessages, otherBytes := ad.sizeElsewhere(q)
@@ -168,7 +169,18 @@ func (st *Stager) StoreInLedger(queueName string, m *message.Message) error {
 }
 
 // CheckRecord returns QUOTA_EXCEEDED if the mesh has no room for size bytes with which a user's execution can finish. It
-// uses the reserve, so that a full quota does not prevent a close or an awaited signal.
+// uses the reserve, so that a full quota does not prevent a close.
 func (ad *Admission) CheckRecord(user string, size int64) error {
 	return ad.Limits.CheckReserve(quota.IdleReserve, wire.Usage{}, ad.ShareOf(user, wire.Usage{}), size)
+}
+
+// AdmitSignal returns QUOTA_EXCEEDED if a signal may not be stored. One that no message awaits yet is admitted like a publish to
+// a queue whose backlog is held. An awaited one lets its execution finish, and is refused only if the disk is full.
+func (ad *Admission) AdmitSignal(name, user string, held, cost wire.Usage, isAwaited bool) error {
+	if !isAwaited {
+		if err := ad.Usage.Admit(name, held, cost, ad.ShareOf(user, cost)); err != nil {
+			return err
+		}
+	}
+	return ad.Limits.CheckDisk(cost.Storage)
 }

@@ -34,7 +34,7 @@ func (em *Emitter) assignUser(b *batch) (publisher string, owner uint32) {
 // changeOf estimates how b changes the usage of its execution.
 func (em *Emitter) changeOf(b *batch) room.Change {
 	consumed, _ := em.Joins.Consumed(b.Entry)
-	c := room.Change{Records: wire.Usage{Memory: -consumed.Memory, Storage: -consumed.Storage}}
+	c := room.Change{Records: wire.Usage{}.Sub(consumed)}
 	if !stores.IsRemote(b.Entry) {
 		c.Messages.Storage = -int64(b.Entry.Size)
 	}
@@ -69,8 +69,12 @@ func (em *Emitter) admit(b *batch) error {
 	if (isJoinMessage || b.Count == 0) && growth.Memory <= 0 && growth.Storage <= 0 {
 		return nil
 	}
-	if err := em.Executions.Room.Admit(b.Queue, b.change); err != nil {
-		return err
+	endsRun := b.Count == 0 && b.Queue.Membership(b.Entry).IsOutput // its result becomes history, and the rest is freed
+	if !endsRun {
+		if err := em.Executions.Room.Admit(b.Queue, b.change); err != nil {
+			return err
+		}
 	}
+	b.HasRoom = em.Executions.Room.CountsMessages(b.Queue)
 	return em.Stager.AdmitFollowUps(&b.FollowUps)
 }

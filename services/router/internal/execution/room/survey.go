@@ -87,7 +87,7 @@ func (s *Scheduler) measureNext() int {
 		s.Forget(r.ID)
 	}
 	for i := range r.routes {
-		r.expect(&r.routes[i])
+		s.expect(r, &r.routes[i])
 	}
 	if r.hasEnded {
 		return 0
@@ -103,38 +103,12 @@ func (s *Scheduler) measureNext() int {
 	if c.loads[id] == nil {
 		c.loads[id] = &wire.RunLoad{User: r.User, Application: r.Application}
 	}
-	s.count(r, c.loads[id])
+	s.poolOf(r.User).Count(&r.Run, c.loads[id], s.Clock.Wall/int64(time.Millisecond))
 	c.hasBlocked = c.hasBlocked || r.IsBlocked && !r.IsOversized
-	if r.IsOversized || r.IsBlocked || r.isProbe || r.stuckSince != 0 || slices.ContainsFunc(r.routes, func(rt route) bool { return rt.queue.AwaitsRoom }) {
+	if r.IsOversized || r.IsBlocked || r.stuckSince != 0 || slices.ContainsFunc(r.routes, func(rt route) bool { return rt.queue.AwaitsRoom }) {
 		c.reviewsNext = append(c.reviewsNext, r)
 	}
 	return len(r.routes)
-}
-
-// count adds r to the load of its application.
-func (s *Scheduler) count(r *Run, l *wire.RunLoad) {
-	class, size := &l.Running, r.Size
-	switch {
-	case r.Class == Failed, r.IsOversized:
-		l.Failed = l.Failed.Add(size)
-		return
-	case !r.HasBegun:
-		l.Queued, size = l.Queued.Add(size), wire.Usage{}
-	case r.Class == Waiting:
-		l.Waiting = l.Waiting.Add(size)
-	}
-	if r.Class == Waiting {
-		return
-	}
-	if r.Class == Throttled {
-		class = &l.Throttled
-	}
-	class.Usage, l.IsMoving = class.Usage.Add(size), l.IsMoving || r.IsMoving
-	if isSmall := s.shareOf(r.User).isSmall(r, smallRun); !isSmall || r.IsBlocked {
-		class.First = append(class.First, wire.RankedRun{ID: r.ID, Started: r.Started, IsSmall: isSmall || !r.HasBegun, Usage: size})
-		slices.SortFunc(class.First, compareRanks)
-		class.First = class.First[:min(len(class.First), len(pool{}.ranked))]
-	}
 }
 
 // publish ends the measuring of a survey.
@@ -155,7 +129,7 @@ func (s *Scheduler) publish() {
 // exchange publishes the result of the latest survey, and reads those of the other shards.
 func (s *Scheduler) exchange() {
 	c := &s.survey
-	c.byUser, s.shares = make(map[string][]*wire.RunLoad), nil
+	c.byUser, s.pools = make(map[string][]*wire.RunLoad), nil
 	for _, l := range s.Quotas.ExchangeRuns(c.own) {
 		c.byUser[l.User] = append(c.byUser[l.User], l)
 	}

@@ -119,11 +119,11 @@ func (t *Table) hasOlderSignal(wait, value *ledger.Entry) bool {
 }
 
 // hasRoom reports whether a result with the value m may replace a wait. It needs less memory, and no more storage if it
-// is small or the wait takes the signal.
+// is small or the wait takes the signal. The only wait for a name needs no room either, because its execution frees more.
 func (t *Table) hasRoom(wait *ledger.Entry, m *message.Message) bool {
 	growth, x := int64(len(m.Body))-int64(wait.Size), t.runs[scope.ExecutionOf(wait.Queue.Name)]
 	switch {
-	case growth <= 0, waitFlags(wait.Generation).takes():
+	case growth <= 0, waitFlags(wait.Generation).takes(), t.inboxes[keyOfRecord(wait)].waitCount == 1:
 		return true
 	case t.Clock.Now < x.refusedUntil:
 		return false

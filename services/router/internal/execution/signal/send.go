@@ -61,17 +61,14 @@ func (t *Table) Find(q *Signal) (isSent, isDuplicate bool, _ error) {
 	}
 }
 
-// Send stages a signal that Find has not found. An awaited one needs no room of its execution, which it lets finish.
+// Send stages a signal that Find has not found.
 // The value is a record of its own, because only its hash is kept with the execution's summary.
 func (t *Table) Send(q *Signal) (err error) {
 	name, idHash := t.identify(q)
 	user, size, queueName := t.Executions.UserOf(q.Execution), int64(len(q.Value)), scope.ScopedName(q.Execution, signalRoute)
-	in := t.inboxes[name]
-	if err = t.Quotas.CheckRecord(user, size); err == nil && (in == nil || in.waitCount <= in.valueCount) {
-		err = t.Executions.AdmitRecords(queueName, ledger.RecordSignal.EstimateUsage(0).Add(ledger.RecordValue.EstimateUsage(size)))
-	}
-	if err != nil {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "%v was not stored: %s", q, protocol.AsError(err).Message)
+	in, cost := t.inboxes[name], ledger.RecordSignal.EstimateUsage(0).Add(ledger.RecordValue.EstimateUsage(size))
+	if err := t.Quotas.AdmitSignal(queueName, user, t.Ledger.RecordUsage(q.Execution, ledger.RecordValue), cost, in != nil && in.waitCount > in.valueCount); err != nil {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "%v was refused: %s", q, protocol.AsError(err).Message)
 	}
 	sent, value := ledger.Record{Kind: ledger.RecordSignal, Queue: queueName, Value: digestOf(q.Value), Generation: q.flags()}, ledger.Record{Kind: ledger.RecordValue, Queue: queueName, Value: idHash}
 	if t.Executions.TakesSignals(q.Execution) {

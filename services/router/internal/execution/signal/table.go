@@ -65,6 +65,7 @@ type Table struct {
 
 // Quotas is the part of staging.Admission that a Table uses.
 type Quotas interface {
+	AdmitSignal(name, user string, held, cost wire.Usage, isAwaited bool) error
 	CheckRecord(user string, size int64) error
 }
 
