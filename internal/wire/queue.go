@@ -186,7 +186,7 @@ type RouteDepth struct {
 	PausedReady  int64 `json:"paused_ready,omitempty"`
 	// Incompatible is the number of messages that wait for a worker that can decode them.
 	Incompatible int64 `json:"incompatible,omitempty"`
-	// Backpressured is the part of Ready that waits for the backlog of a later route.
+	// Backpressured is the part of Ready that waits for the backlog of a later route, or for room.
 	Backpressured int64 `json:"backpressured,omitempty"`
 	// OldestReadyMs is the maximum over the queues that are neither paused nor backpressured.
 	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`

@@ -186,7 +186,7 @@ var routeGauges = []struct {
 	{"messages_ready", routerService, gaugeHelp["messages_ready"], func(d wire.RouteDepth) float64 { return float64(d.Ready) }},
 	{"messages_paused", routerService, gaugeHelp["messages_paused"], func(d wire.RouteDepth) float64 { return float64(d.PausedReady) }},
 	{"messages_incompatible", routerService, gaugeHelp["messages_incompatible"], func(d wire.RouteDepth) float64 { return float64(d.Incompatible) }},
-	{"messages_backpressured", routerService, "Ready messages that wait because a route that their route feeds has a large backlog.", func(d wire.RouteDepth) float64 { return float64(d.Backpressured) }},
+	{"messages_backpressured", routerService, "Ready messages that wait because a later route has a large backlog, or because their execution has no room to grow.", func(d wire.RouteDepth) float64 { return float64(d.Backpressured) }},
 	{"messages_in_flight", routerService, gaugeHelp["messages_in_flight"], func(d wire.RouteDepth) float64 { return float64(d.InFlight) }},
 	{"messages_delayed", "retry", gaugeHelp["messages_delayed"], func(d wire.RouteDepth) float64 { return float64(d.Delayed) }},
 	{"messages_dead", "dlq", gaugeHelp["messages_dead"], func(d wire.RouteDepth) float64 { return float64(d.Dead) }},

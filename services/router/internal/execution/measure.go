@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/capacity"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 // growingRecords lists the records that handlers add, and that only the progress of their own execution can free.
@@ -131,24 +132,21 @@ func (t *Table) waitOf(r *run, name string) (_ protocol.WaitReason, isMoving boo
 		return "", false
 	}
 	isMoving = q.InFlight()+q.Deciding() > 0 || q.Staged() > 0
-	switch waiting := max(t.held(name), t.Items.Counts(name).Pending) - int64(q.InFlight()); {
-	case t.Queues.Remote.OutboxErr(q) != nil, t.Queues.Remote.PendingBrokerOf(name) != "":
+	switch gate := q.Gate(); {
+	case gate == queue.GateBroker:
 		return protocol.WaitBroker, isMoving
-	case t.Shard.IsOutOfRoom(q):
+	case gate == queue.GateFollowUps && protocol.CodeOf(t.Queues.Shard.RefusalOf(q)) == protocol.CodeQuotaExceeded:
 		return protocol.WaitRoom, isMoving
-	case waiting <= t.countBlocked(r, name):
+	case max(t.held(name), t.Items.Counts(name).Pending)-int64(q.InFlight()) <= t.countBlocked(r, name):
 		return "", isMoving
-	case q.IsPaused():
-		return protocol.WaitPause, isMoving
-	case q.ConsumerCount() == 0:
-		return protocol.WaitWorker, isMoving
-	case q.IsBackpressured():
-		return "", isMoving
-	case q.AwaitsRoom:
-		return protocol.WaitRoom, isMoving
-	case q.Limiter.HasThrottledMessages():
+	case gate == queue.GateRate, gate == queue.GateOpen && q.Limiter.HasThrottledMessages():
 		return protocol.WaitRate, true
+	case gate.IsFlowControl(), gate == queue.GatePaused, gate == queue.GateWorker:
+		return waitReasons[gate], isMoving
 	default: // a broker sends the messages that are due, and keeps those that are delayed
 		return "", isMoving || t.held(name) > 0
 	}
 }
+
+// waitReasons omits the gates that only the execution's own progress opens.
+var waitReasons = map[queue.Gate]protocol.WaitReason{queue.GatePaused: protocol.WaitPause, queue.GateWorker: protocol.WaitWorker, queue.GateRoom: protocol.WaitRoom}

@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 const maxWarnings = 10
@@ -216,20 +217,24 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 }
 
 func (t *Table) obstacle(name string, r *routeSnapshot) string {
-	switch q := t.Queues.Lookup(name); {
+	q, gate := t.Queues.Lookup(name), queue.GateWorker
+	if q != nil {
+		gate = q.Gate()
+	}
+	switch {
 	case r.isMissing:
 		return "is missing messages on its broker: run `waybill mesh reconcile`"
 	case t.Items.Losses.Suspects(name):
 		return "has pending items that its broker does not report; those that the mesh has kept are written again, and others fail"
-	case t.Queues.Remote.OutboxErr(q) != nil:
+	case gate == queue.GateBroker:
 		return t.Shard.Obstacle(q)
 	case r.Ready == 0, r.isHeldBack:
 		return ""
-	case q != nil && q.IsPaused():
+	case gate == queue.GatePaused:
 		return "is paused: run `waybill queue resume`, with --execution if the whole execution is paused"
-	case r.Consumers == 0 || q == nil:
+	case gate == queue.GateWorker:
 		return "has no consumer: start a worker for its route"
-	case q.AwaitsRoom:
+	case gate == queue.GateRoom:
 		return "waits for room in the quotas: see `waybill execution ls` for the executions that hold it"
 	default:
 		return t.Shard.Obstacle(q)

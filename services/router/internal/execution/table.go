@@ -97,8 +97,6 @@ type QueueControl interface {
 	// IsPaused reports whether an execution is paused, and ForgetPause ends that pause.
 	IsPaused(execution string) bool
 	ForgetPause(execution string)
-	// IsOutOfRoom reports whether acknowledgments of q wait for a quota.
-	IsOutOfRoom(q *queue.Queue) bool
 	// HasUnstoredAcks reports whether acknowledgments of q wait for any reason.
 	HasUnstoredAcks(q *queue.Queue) bool
 	// Obstacle returns a predicate that explains why the ready messages of q are not handled, or "".

@@ -12,6 +12,8 @@ import (
 
 // Shard receives the events of the queues that concern several components.
 type Shard interface {
+	Gatekeepers
+
 	// OnQueueCreated is called for each new queue.
 	OnQueueCreated(name string)
 	// RankOf returns the place of a queue in the lines for slots.

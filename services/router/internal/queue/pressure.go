@@ -32,15 +32,14 @@ func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
 // HasBackpressure reports whether the option backpressure is in effect.
 func (q *Queue) HasBackpressure() bool { return q.wantsBackpressure }
 
-// IsBackpressured reports whether q has ready messages that wait for the backlog of another queue, or for their
-// execution to be resumed.
-func (q *Queue) IsBackpressured() bool {
-	return q.deliverableCount() > 0 && (q.IsHalted() || q.Pressure() != nil && q.Pressure().IsWaiting())
+// isBackpressured reports whether q has ready messages that wait for the backlog of another queue.
+func (q *Queue) isBackpressured() bool {
+	return q.Pressure() != nil && q.deliverableCount() > 0 && q.Pressure().IsWaiting()
 }
 
 // WaitsFor returns the sorted routes whose backlog pauses the deliveries of q's ready messages.
 func (q *Queue) WaitsFor() []string {
-	if q.Pressure() == nil || !q.IsBackpressured() {
+	if q.Pressure() == nil || q.deliverableCount() == 0 || !q.IsHalted() && !q.Pressure().IsWaiting() {
 		return nil
 	}
 	return q.Pressure().WaitsFor()

@@ -290,11 +290,10 @@ func (q *Queue) RemoteEntryCount() int {
 }
 
 // StalledFor returns how long the same entry has been at the head of the queue, measured from the
-// first call that observed it. A paused queue is not stalled, nor one that waits for its rate limit
-// or for backpressure or room.
+// first call that observed it. A queue that waits by design is not stalled.
 func (q *Queue) StalledFor(now int64) time.Duration {
 	e := q.ready.Peek()
-	if e == nil || q.IsBackpressured() || q.AwaitsRoom || q.paused || q.Limiter.IsThrottled() {
+	if e == nil || q.Gate().IsByDesign() {
 		q.head = lazy[headSample]{}
 		return 0
 	}

@@ -42,7 +42,7 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
-	if q.paused || q.IsHeld() || q.awaitsRecovery() || q.Limiter.throttle() {
+	if q.firstGate(true) != GateOpen {
 		return false
 	}
 	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency, or a group's.

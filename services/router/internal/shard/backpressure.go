@@ -21,8 +21,16 @@ func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
 	sh.room.Acknowledged(q)
 }
 
-// isBlocked reports whether q must deliver nothing now, whichever consumers it has.
-func (sh *shard) isBlocked(q *queue.Queue) bool {
-	return q.IsHalted() || q.IsBeingRevised() || q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.queues.Remote.Blocks(q) ||
-		sh.pressure.Blocks(q) || sh.room.Blocks(q)
+// RefusalOf implements queue.Gatekeepers.
+func (sh *shard) RefusalOf(q *queue.Queue) error { return sh.emitter.Refusal(q) }
+
+// IsBusy implements queue.Gatekeepers.
+func (sh *shard) IsBusy(q *queue.Queue) bool {
+	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.IsBusy(q)
 }
+
+// ApplyBackpressure implements queue.Gatekeepers.
+func (sh *shard) ApplyBackpressure(q *queue.Queue) bool { return sh.pressure.Blocks(q) }
+
+// ApplyRoom implements queue.Gatekeepers.
+func (sh *shard) ApplyRoom(q *queue.Queue) bool { return sh.room.Blocks(q) }

@@ -214,10 +214,6 @@ func (sh executionShard) ForgetPause(id string) {
 	_ = sh.controls.Pauses.SetExecution(id, false, "") // a deletion cannot exceed the size limit
 }
 
-func (sh executionShard) IsOutOfRoom(q *queue.Queue) bool {
-	return protocol.CodeOf(sh.emitter.Err(q)) == protocol.CodeQuotaExceeded
-}
-
 func (sh executionShard) HasUnstoredAcks(q *queue.Queue) bool { return sh.emitter.HasWaiting(q) }
 
 func (sh executionShard) Obstacle(q *queue.Queue) string {

@@ -253,7 +253,7 @@ func (sh *shard) dispatch() bool {
 		if q == nil {
 			return false
 		}
-		if !sh.isBlocked(q) && sh.selector.DeliverNext(q) {
+		if sh.selector.DeliverNext(q) {
 			sh.queues.MarkDispatchable(q)
 		}
 		if sh.sender.IsStalled() {

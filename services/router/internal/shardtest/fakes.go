@@ -58,6 +58,18 @@ func (s *Shard) Current() wire.Settings { return s.f.Settings }
 // OnQueueCreated does nothing.
 func (*Shard) OnQueueCreated(string) {}
 
+// RefusalOf returns nil.
+func (*Shard) RefusalOf(*queue.Queue) error { return nil }
+
+// IsBusy returns false.
+func (*Shard) IsBusy(*queue.Queue) bool { return false }
+
+// ApplyBackpressure returns false.
+func (*Shard) ApplyBackpressure(*queue.Queue) bool { return false }
+
+// ApplyRoom returns false.
+func (*Shard) ApplyRoom(*queue.Queue) bool { return false }
+
 // RankOf returns the zero Rank.
 func (*Shard) RankOf(string) workers.Rank { return workers.Rank{} }
 

@@ -58,7 +58,7 @@ func (in *Inspector) depths() shardhost.Depths {
 		switch {
 		case q.IsPaused():
 			d.PausedQueues, d.PausedReady = 1, d.Ready
-		case q.IsBackpressured():
+		case q.Gate().IsFlowControl():
 			d.Backpressured = d.Ready
 		default:
 			d.OldestReadyMs = in.oldestReady(q).Milliseconds()
@@ -128,7 +128,7 @@ func (in *Inspector) addCachedDepth(t *shardhost.RemoteTotals, r *stores.Remote,
 	t.Brokers[r.ID] = stats
 	t.Ready, t.Delayed, t.Dead = t.Ready+sample.Ready, t.Delayed+sample.Delayed, t.Dead+sample.Dead
 	t.Backlog[queueName] += sample.Ready
-	if sample.StalledSince > 0 && !in.isPaused(queueName) && !in.isThrottled(queueName) {
+	if sample.StalledSince > 0 && !in.waitsByDesign(queueName) {
 		t.Stalled = max(t.Stalled, time.Duration(in.Clock.Now-sample.StalledSince))
 	}
 }
@@ -148,9 +148,9 @@ func (in *Inspector) DepthTargets() (all []brokerpool.DepthTarget) {
 	return all
 }
 
-func (in *Inspector) isThrottled(name string) bool {
+func (in *Inspector) waitsByDesign(name string) bool {
 	q := in.Queues.Lookup(name)
-	return q != nil && q.Limiter.HasThrottledMessages()
+	return q != nil && (q.Gate().IsByDesign() || q.Limiter.HasThrottledMessages())
 }
 
 func (in *Inspector) isPaused(name string) bool {

@@ -100,12 +100,13 @@ func (o *Observer) Symptoms(lastCheck int64) iter.Seq[Symptom] {
 
 // observe returns the symptom of q and reports whether it has one.
 func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
-	if q.IsSuspended() || (q.IsBackpressured() || q.AwaitsRoom) && c.Emitter.Err(q) == nil || scope.IsDiagnostic(q.Name) {
+	// Workers that requeue every delivery also use up a rate limit.
+	gate, hasDelivered := q.Gate(), q.LastDispatch.At > lastCheck
+	if gate.IsByDesign() && (gate != queue.GateRate || !hasDelivered) || scope.IsDiagnostic(q.Name) {
 		return Symptom{}, false
 	}
 	e := evidence{queue: q, idle: q.IdleConsumers()}
-	hasDelivered := q.LastDispatch.At > lastCheck
-	if !e.idle.Any || hasDelivered && !e.idle.Refusing || !hasDelivered && q.Limiter.IsThrottled() {
+	if !e.idle.Any || hasDelivered && !e.idle.Refusing {
 		return Symptom{}, false
 	}
 	e.waiting, e.spillErr = q.Waiting(c.IsOverdue), c.Queues.Remote.SpillErr(q)

@@ -428,8 +428,8 @@ func (em *Emitter) NextDeadline() int64 {
 	return em.nextTick
 }
 
-// Blocks reports whether q must deliver nothing until earlier follow-ups are stored.
-func (em *Emitter) Blocks(q *queue.Queue) bool {
+// IsBusy reports whether q must deliver nothing until earlier follow-ups are stored.
+func (em *Emitter) IsBusy(q *queue.Queue) bool {
 	l := em.lines[q]
 	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waiting.isFull(l.user))
 }
@@ -437,12 +437,17 @@ func (em *Emitter) Blocks(q *queue.Queue) bool {
 // HasWaiting reports whether q has unfinished acknowledgments.
 func (em *Emitter) HasWaiting(q *queue.Queue) bool { return em.lines[q] != nil }
 
-// Err returns the reason that follow-ups from q's handlers are refused for now, or that its broker refuses those for q.
-func (em *Emitter) Err(q *queue.Queue) error {
+// Refusal returns the reason that follow-ups from q's handlers are refused for now, or nil.
+func (em *Emitter) Refusal(q *queue.Queue) error {
 	if l := em.lines[q]; l != nil && l.err != nil && !errors.Is(l.err, errBusy) {
 		return l.err
 	}
-	return em.Queues.Remote.OutboxErr(q)
+	return nil
+}
+
+// Err is like Refusal, but also returns the reason that q's broker refuses the follow-ups for q.
+func (em *Emitter) Err(q *queue.Queue) error {
+	return cmp.Or(em.Refusal(q), em.Queues.Remote.OutboxErr(q))
 }
 
 // Entries returns q's messages whose follow-ups are not stored yet.
