@@ -104,6 +104,44 @@ func TestContainment_IdleRunsLeaveRoomForOtherApplication(t *testing.T) {
 	}
 }
 
+func TestContainment_FailedRunsLeaveRoomForLargeRunOfOtherApplication(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		for range 10 {
+			s.wantFailure(s.start("a", 1, resultsShape(7, 2<<10), rejectingResults)[0], protocol.EndFailedItems)
+		}
+		s.wantAccepted("b", resultsShape(8, 2<<10))
+	})
+}
+
+func TestContainment_OlderRunsFinishFirst(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		began, runs := time.Now(), s.start("a", 60, fanOutShape(1, 20, 0, 0), healthy)
+		var ends []time.Duration
+		for _, r := range runs {
+			s.wantSuccess(r, 1)
+			ends = append(ends, s.status(r).EndedAt.Sub(began))
+		}
+		if slices.Sort(ends); ends[len(ends)/2] > ends[len(ends)-1]*65/100 {
+			s.Errorf("got half of the runs after %v and all after %v, want half within 65%% of that", ends[len(ends)/2], ends[len(ends)-1])
+		}
+	})
+}
+
+func TestContainment_SignalsReleaseRunsThatFillTheRoom(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		var runs []*shapedRun
+		for range 12 {
+			runs = append(runs, s.start("a", 2, resultsShape(6, 2<<10), unapproved)...)
+			time.Sleep(time.Second)
+		}
+		for i := range 40 { // 4% of the quota
+			_, err := s.producer.SignalExecution(s.Context(), runs[0].id, fmt.Sprint("early-", i), fmt.Appendf(nil, `"%4000d"`, i))
+			s.must(err)
+		}
+		s.repair(runs)
+	})
+}
+
 // The runs fill the share while a worker is missing. They then need loans, which they keep by failing.
 func TestContainment_FailedBorrowersLeaveRoomForOtherApplication(t *testing.T) {
 	withTenants(t, func(s *tenants) {
@@ -118,7 +156,7 @@ func TestContainment_FailedBorrowersLeaveRoomForOtherApplication(t *testing.T) {
 	})
 }
 
-// Minimum shares must not use up the reserve from which the oldest run borrows when its worker returns.
+// Other applications must not use up the reserve from which the oldest run borrows when its worker returns.
 func TestContainment_RunsSucceedBesideManyWaitingApplications(t *testing.T) {
 	withTenants(t, func(s *tenants) {
 		runs := s.fillWhileUnserved()

@@ -16,7 +16,6 @@ import (
 
 // The room of an application is the part of the share that the other applications leave.
 const (
-	startLimit  = 4.0 / 5        // of the room: starts are refused once queued, waiting and failed runs hold it
 	growthLimit = quota.RunLimit // of the room: all further growth is a loan
 	margin      = 1.0 / 32       // of the room: what the runs may owe together, apart from the borrower
 	smallRun    = 1.0 / 256      // of the room: a smaller run may use the margin
@@ -174,7 +173,8 @@ func (v *view) limitOf(r *Run) float64 {
 func (p *Pool) CheckStart(name string) error {
 	a := p.application(name)
 	for _, v := range p.views(a) {
-		if v.held-v.in(a.Running.Usage) >= startLimit*v.room || v.isFull(0) && !v.hasMargin(a, 0) {
+		// The queued runs must leave each other room to begin.
+		if v.in(a.Queued) >= growthLimit*(growthLimit*v.room-v.in(a.Failed.Add(a.Waiting))) || v.isFull(0) && !v.hasMargin(a, 0) {
 			return protocol.Errorf(protocol.CodeQuotaExceeded, "the execution was not started, because %s: "+
 				"start it again when others have finished, start their workers, or redrive or cancel the failed ones (see `waybill execution ls`)", v.describe(a))
 		}

@@ -73,13 +73,14 @@ func TestPool_DecidesWhichApplicationsStart(t *testing.T) {
 		examples    []example
 		wantRefusal string
 	}{
-		"queued runs below the limit": {[]example{{isQueued: true, size: 799}}, ""},
-		"queued runs at the limit":    {[]example{{isQueued: true, size: 800}}, "queued ones 800.0"},
-		"idle runs at the limit":      {[]example{{class: Failed, size: 500}, {class: Waiting, size: 300}}, "failed executions hold 500.0 MiB, waiting ones 300.0"},
+		"queued runs below the limit": {[]example{{isQueued: true, size: 765}}, ""},
+		"queued runs at the limit":    {[]example{{isQueued: true, size: 766}}, "queued ones 766.0"},
+		"idle runs at the limit":      {[]example{{class: Failed, size: 500}, {class: Waiting, size: 375}}, "failed executions hold 500.0 MiB, waiting ones 375.0"},
+		"idle runs below the limit":   {[]example{{class: Waiting, size: 874}}, ""},
 		"large runs":                  {[]example{{size: 600}, {size: 500}}, ""},
 		"large runs without a margin": {[]example{{size: 600}, {size: 500, owed: 32}}, "running ones 1100.0"},
-		"another's failed borrower":   {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 99}}, ""},
-		"its own room beside that":    {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 100}}, "125.0 MiB of memory"},
+		"another's failed borrower":   {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 95}}, ""},
+		"its own room beside that":    {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 96}}, "125.0 MiB of memory"},
 	} {
 		p, _ := settle(tc.examples)
 		if err := p.CheckStart(""); (err == nil) != (tc.wantRefusal == "") || err != nil && !strings.Contains(err.Error(), tc.wantRefusal) {

@@ -179,6 +179,7 @@ func (t *Table) query(r *run, work func(ctx context.Context), done func()) {
 
 // check takes the next step toward r's outcome or the deletion of its queues.
 func (t *Table) check(r *run) {
+	t.Room.Touch(r.id)
 	if r.waitedUntil < t.Clock.Now {
 		r.notify() // an open execution is checked only while a request waits
 	}
@@ -204,14 +205,24 @@ func (t *Table) check(r *run) {
 			delete(t.active, r.id)
 		}
 	case !t.isBusy(r) || r.purging:
+		if t.onlyAwaitsSignals(r) {
+			for _, name := range r.queues {
+				t.Shard.Unload(name)
+			}
+		}
 		t.takeSnapshot(r)
 	default:
 		t.checkLater(r, t.checkLimit(r))
 	}
 }
 
+// onlyAwaitsSignals reports whether r awaits a signal, and has no item outside its queues in the shard.
+func (t *Table) onlyAwaitsSignals(r *run) bool {
+	return t.Signals.Waits(r.id) > 0 && !t.Items.HasRecords(r.id)
+}
+
 func (t *Table) checkLimit(r *run) time.Duration {
-	if t.Signals.Waits(r.id) > 0 && !t.Items.HasRecords(r.id) { // the end of a wait causes a check
+	if t.onlyAwaitsSignals(r) { // the end of a wait causes a check
 		return failedInterval
 	}
 	if len(t.Stores.Remotes) > 0 && slices.ContainsFunc(r.queues, t.Stores.IsOnRemote) {

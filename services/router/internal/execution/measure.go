@@ -12,6 +12,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
+const (
+	memoryPerRun      = 512 // for its own record
+	memoryPerConsumer = 1280
+)
+
 // growingRecords lists the records that handlers add, and that only the progress of their own execution can free.
 var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait, ledger.RecordSignal}
 
@@ -84,7 +89,7 @@ func (t *Table) Measure(m *room.Run) bool {
 // usageOf estimates the usage of r, which has no summary, in all services.
 func (t *Table) usageOf(r *run) wire.Usage {
 	sum := t.Ledger.RecordUsage(r.id, growingRecords...).Add(t.Ledger.RecordUsage(r.id, otherRecords...))
-	sum.Memory += int64(len(r.queues)+1) * ledger.MemoryPerQueue // and as much for its own record
+	sum.Memory += memoryPerRun + int64(len(r.queues))*ledger.MemoryPerQueue
 	for _, name := range r.queues {
 		n, elsewhere := t.Items.Counts(name), t.Stager.Admission.Limits.Tracker.Reported(name)
 		if t.Stores.IsOnRemote(name) {
@@ -95,7 +100,7 @@ func (t *Table) usageOf(r *run) wire.Usage {
 			sum = sum.Add(wire.Usage{Memory: counted.Memory, Storage: max(counted.Storage, elsewhere.Storage)})
 		}
 		if q := t.Queues.Lookup(name); q != nil {
-			sum = sum.Add(ledger.EstimateUsage(q.StoredSize()))
+			sum = sum.Add(ledger.EstimateUsage(q.StoredSize())).Add(wire.Usage{Memory: int64(len(q.Consumers)) * memoryPerConsumer})
 		}
 	}
 	return sum

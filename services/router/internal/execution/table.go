@@ -92,6 +92,8 @@ type QueueControl interface {
 	DeleteQueue(name string) bool
 	// DeleteIfUnused deletes a queue that has neither messages, consumers nor options.
 	DeleteIfUnused(name string)
+	// Unload frees the memory of an empty queue until its next message.
+	Unload(name string)
 	// SetEnded stops or restarts the use of a queue's remote brokers.
 	SetEnded(q *queue.Queue, ended bool)
 	// IsPaused reports whether an execution is paused, and ForgetPause ends that pause.

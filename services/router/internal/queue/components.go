@@ -18,6 +18,8 @@ type Shard interface {
 	OnQueueCreated(name string)
 	// RankOf returns the place of a queue in the lines for slots.
 	RankOf(name string) workers.Rank
+	// IsQueued reports whether a start request has created the execution of a queue, and that has finished no delivery.
+	IsQueued(name string) bool
 	// OnSettling is called with the arguments of Backlog.Settle before it stages the settlement.
 	OnSettling(e *broker.Entry, q *Queue, counter ledger.Counter)
 	// ResumePaused adds a paused entry to its queue when it is due.

@@ -61,7 +61,7 @@ func (rs *Routes) replaceConsumer(q *Queue) {
 
 // ConsumerCount returns the number of subscriptions that serve q.
 func (q *Queue) ConsumerCount() int {
-	if !q.isDormant || q.table == nil {
+	if q.table == nil || !q.isDormant && q.table.Lobbies.members[q] == nil {
 		return len(q.Consumers)
 	}
 	n := q.table.Routes.ConsumerCount(q.Name)

@@ -44,7 +44,9 @@ func (q *Queue) rebuildFilters() {
 		return // jobs are not filtered
 	}
 	q.requeueDeferred(true)
-	q.filtering.Edit().filters = nil
+	if q.filtering.Get().filters != nil {
+		q.filtering.Edit().filters = nil
+	}
 	if !slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return !c.filter.MatchesAll() || c.invalidFilter }) {
 		return
 	}

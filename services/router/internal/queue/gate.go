@@ -61,7 +61,7 @@ func (q *Queue) firstGate(isDispatch bool) Gate {
 		return GateHalted
 	case isDispatch && tb.Shard.ApplyBackpressure(q), !isDispatch && q.isBackpressured():
 		return GateBackpressure
-	case !isDispatch && q.Jobs == nil && q.ConsumerCount() == 0:
+	case !isDispatch && q.Jobs == nil && len(q.Consumers) == 0 && q.ConsumerCount() == 0:
 		return GateWorker
 	case isDispatch && tb.Shard.ApplyRoom(q), q.AwaitsRoom:
 		return GateRoom

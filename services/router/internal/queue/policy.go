@@ -112,8 +112,7 @@ func (q *Queue) setPolicy(p Policy) {
 	if q.IsFIFO() && (!p.FIFO || renumbered) {
 		q.disableGroups()
 	}
-	requested := p
-	q.Policy = &requested
+	q.Policy = q.table.policies.get(p)
 	q.wantsBackpressure = q.Backpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)

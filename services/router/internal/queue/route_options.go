@@ -109,11 +109,11 @@ func (tb *Table) WithRouteOptions(name string, own *wire.StoredOptions) *wire.St
 	o := own
 	if len(tb.Routes.options) > 0 {
 		if stored, found := tb.Routes.options[RouteOf(name)]; found {
-			o = &wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
+			o = tb.options.get(wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined})
 		}
 	}
 	if declared, _ := tb.Stages.find(name); declared != noOptions.QueueOptions {
-		o = &wire.StoredOptions{QueueOptions: wire.OverrideDeclared(declared, o.QueueOptions), Defined: true}
+		o = tb.options.get(wire.StoredOptions{QueueOptions: wire.OverrideDeclared(declared, o.QueueOptions), Defined: true})
 	}
 	return o
 }

@@ -163,7 +163,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 			}
 			continue
 		}
-		if i < 0 && q.isDormant && q.TotalConcurrency() > 0 {
+		if i < 0 && q.isDormant && q.TotalConcurrency() > 0 || len(q.Consumers) == 0 && rs.table.Lobbies.parks(q) {
 			continue
 		}
 		sub := s.Subscription

@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -58,6 +59,8 @@ type Table struct {
 
 	// Routes holds the subscriptions to all executions.
 	Routes Routes
+	// Lobbies delays their consumers for queued runs.
+	Lobbies Lobbies
 	// Stages holds the options that applications have declared for routes.
 	Stages Stages
 	// Changes and Drains apply changed options of named queues and stages to their stored messages.
@@ -96,7 +99,9 @@ type Table struct {
 	roundLast     *Queue
 	dirtyCounters []*Queue
 	deltas        []*counterDeltas // the counts of dirtyCounters, followed by zeroed ones for reuse
-	document      filter.Document  // reused to parse payloads
+	policies      interned[Policy]
+	options       interned[wire.StoredOptions]
+	document      filter.Document // reused to parse payloads
 }
 
 // Open prepares the table for use.
@@ -109,7 +114,7 @@ func (tb *Table) Open() {
 	tb.Stages.open(tb)
 	tb.Changes.open(tb)
 	tb.Drains.open(tb)
-	tb.Fences.table = tb
+	tb.Fences.table, tb.Lobbies.table = tb, tb
 	tb.Rates.open(tb)
 	tb.Permits.Clock = tb.Clock
 }
@@ -203,6 +208,7 @@ func (tb *Table) Remove(q *Queue) {
 	}
 	tb.ClearOptions(q)
 	tb.Drains.forget(q)
+	tb.Lobbies.forget(q)
 	delete(tb.Routes.ownOptions, q)
 	delete(tb.Routes.awake, q)
 	delete(tb.Rates.previous.Queues, q.Name)

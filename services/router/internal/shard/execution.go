@@ -76,6 +76,12 @@ func (sh *shard) RankOf(name string) workers.Rank {
 	return workers.Rank{User: unique.Make(r.User), Started: r.Started}
 }
 
+// IsQueued implements queue.Shard.
+func (sh *shard) IsQueued(name string) bool {
+	id := scope.ExecutionOf(name)
+	return sh.executions.ActiveRecord(id).StartDigest != "" && sh.executions.Attempts(id) == 0
+}
+
 // FirstWrite implements broker.Shard.
 func (sh *shard) FirstWrite(name string) {
 	q := sh.queues.Lookup(name)
@@ -170,6 +176,18 @@ func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
 }
 
 func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(name) }
+
+// Unload leaves the queue as a new owner of the shard would find it. It keeps one whose state is not all in the ledger.
+func (sh executionShard) Unload(name string) {
+	q := sh.queues.Lookup(name)
+	if q == nil || q.Stored == nil || q.Stored.Live > 0 || !q.IsIdle() || q.HasOptions() || q.IsPaused() || q.Limiter != nil || q.IsRemote() || sh.stores.IsOnRemote(name) {
+		return
+	}
+	sh.remote.Forget(q)
+	sh.pressure.Forget(q)
+	sh.queues.Remove(q)
+	sh.admission.Forget(q)
+}
 
 func (sh executionShard) WatchHandlers(id string) { sh.tracker.Watch(id) }
 

@@ -70,6 +70,9 @@ func (*Shard) ApplyBackpressure(*queue.Queue) bool { return false }
 // ApplyRoom returns false.
 func (*Shard) ApplyRoom(*queue.Queue) bool { return false }
 
+// IsQueued returns false.
+func (*Shard) IsQueued(string) bool { return false }
+
 // RankOf returns the zero Rank.
 func (*Shard) RankOf(string) workers.Rank { return workers.Rank{} }
 

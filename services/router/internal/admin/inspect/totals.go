@@ -93,7 +93,7 @@ func (in *Inspector) addQueueTotals(t *shardhost.Totals, q *queue.Queue, live in
 	}
 	t.InHandover += q.InHandover() + in.Queues.Remote.OutboxLen(q)
 	t.Delayed += int64(q.Delayed)
-	if len(q.Consumers) == 0 && !q.IsPaused() && live+t.Remote.Backlog[q.Name] > q.InHandover()+int64(q.Delayed) {
+	if q.ConsumerCount() == 0 && !q.IsPaused() && live+t.Remote.Backlog[q.Name] > q.InHandover()+int64(q.Delayed) {
 		t.WithoutConsumers++
 	}
 	t.Stalled = max(t.Stalled, q.StalledFor(in.Clock.Now))

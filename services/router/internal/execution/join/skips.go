@@ -10,11 +10,11 @@ import (
 func (j *join) setOuter(outer *join) {
 	if j.reportedSkipped != 0 {
 		j.outer.innerSkipped -= j.reportedSkipped
-		j.group.recounted[j.outer] = struct{}{}
+		j.group.recounted.add(j.outer)
 	}
 	j.outer, j.reportedSkipped = outer, 0
 	if outer != nil && j.skipped+j.innerSkipped != 0 {
-		j.group.recounted[j] = struct{}{}
+		j.group.recounted.add(j)
 	}
 }
 
@@ -25,7 +25,7 @@ func (g *group) sumSkips() {
 		return
 	}
 	pending := innermostFirst(slices.DeleteFunc(slices.Collect(maps.Keys(g.recounted)), func(j *join) bool { return j.outer == nil }))
-	g.recounted = make(map[*join]struct{}) // iterating over a cleared map takes as long as before
+	g.recounted = nil // iterating over a cleared map takes as long as before
 	for heap.Init(&pending); len(pending) > 0; {
 		j := pending[0]
 		change := j.skipped + j.innerSkipped - j.reportedSkipped

@@ -64,8 +64,8 @@ type Shard interface {
 type group struct {
 	execution string
 	joins     map[uint64]*join
-	failing   map[*join]struct{} // those with failed members
-	recounted map[*join]struct{} // those whose count of skipped items has not reached their outer joins; see sumSkips
+	failing   joinSet // those with failed members
+	recounted joinSet // those whose count of skipped items has not reached their outer joins; see sumSkips
 	held      queueCounts
 	ready     int // the number of joins for which isReady is true
 }
@@ -201,16 +201,16 @@ func (j *join) countMember(e entry, sign int) {
 	case ledger.RecordSkipCount:
 		j.records += sign
 		j.skipped += int64(sign) * e.value
-		j.group.recounted[j] = struct{}{}
+		j.group.recounted.add(j)
 	case ledger.RecordSkip:
 		j.skipped++
-		j.group.recounted[j] = struct{}{}
+		j.group.recounted.add(j)
 	case ledger.RecordWait:
 		j.waits += sign
 	case ledger.RecordFailure:
 		j.failed += int64(sign)
 		if j.failed > 0 {
-			j.group.failing[j] = struct{}{}
+			j.group.failing.add(j)
 		} else {
 			delete(j.group.failing, j)
 		}
@@ -270,7 +270,7 @@ func (t *Table) getOrCreate(queueName string, number uint64) *join {
 	id := scope.ExecutionOf(queueName)
 	g := t.groups[id]
 	if g == nil {
-		g = &group{execution: id, joins: make(map[uint64]*join), failing: make(map[*join]struct{}), recounted: make(map[*join]struct{})}
+		g = &group{execution: id, joins: make(map[uint64]*join)}
 		t.groups[id] = g
 	}
 	j := g.joins[number]
@@ -285,4 +285,14 @@ func (t *Table) getOrCreate(queueName string, number uint64) *join {
 // the same commit.
 func (t *Table) Hold(queueName string, m *message.Message) error {
 	return t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordHeld, Queue: queueName}, m)
+}
+
+// joinSet is a set that takes no memory until it has a member.
+type joinSet map[*join]struct{}
+
+func (s *joinSet) add(j *join) {
+	if *s == nil {
+		*s = make(joinSet)
+	}
+	(*s)[j] = struct{}{}
 }

@@ -21,6 +21,7 @@ type Run struct {
 	IsMoving       bool // it has work that needs no further room
 	IsBlocked      bool // it has work that waits for room
 	IsOversized    bool // it has failed for its size, or would have if it were not open
+	hasChanged     bool // it has had an event since it was measured
 	hasEnded       bool
 	Progress       Progress
 

@@ -68,7 +68,7 @@ func (s *Scheduler) Track(r *Run) {
 	}
 	group, size := groupID{r.User, r.Application}, r.Size
 	r.Size, r.expected = wire.Usage{}, cmp.Or(s.expected[group], new(wire.Usage))
-	s.expected[group] = r.expected
+	s.expected[group], r.hasChanged = r.expected, true
 	s.runs[r.ID], s.order = r, append(s.order, r)
 	s.poolOf(r.User).Add(&r.Run, size)
 	s.survey.isNeeded = true
@@ -86,11 +86,20 @@ func (s *Scheduler) Forget(execution string) {
 	}
 }
 
+// Touch makes the next survey measure an execution. It returns its run, or nil if that is not tracked.
+func (s *Scheduler) Touch(execution string) *Run {
+	r := s.runs[execution]
+	if r != nil {
+		r.hasChanged = true
+	}
+	return r
+}
+
 func (s *Scheduler) runOf(q *queue.Queue) *Run {
 	if len(s.runs) == 0 {
 		return nil
 	}
-	return s.runs[scope.ExecutionOf(q.Name)]
+	return s.Touch(scope.ExecutionOf(q.Name))
 }
 
 func (s *Scheduler) poolOf(user string) *capacity.Pool {
@@ -170,7 +179,7 @@ func (s *Scheduler) CountsMessages(q *queue.Queue) bool {
 
 // AdmitRecords is like Admit followed by Stored, for records that no acknowledgment adds.
 func (s *Scheduler) AdmitRecords(execution string, growth wire.Usage) error {
-	r := s.runs[execution]
+	r := s.Touch(execution)
 	if r == nil {
 		return nil
 	}
@@ -193,7 +202,7 @@ func (s *Scheduler) Stored(q *queue.Queue, c Change) {
 // Committed must be called for each commit that concerns a record.
 func (s *Scheduler) Committed(c *ledger.Commit) {
 	e := c.Entries[0]
-	if r := s.runs[scope.ExecutionOf(e.Queue.Name)]; r != nil && c.Kind == ledger.KindAccept {
+	if r := s.Touch(scope.ExecutionOf(e.Queue.Name)); r != nil && c.Kind == ledger.KindAccept {
 		usage := e.RecordKind().EstimateUsage(int64(e.Size))
 		r.staged = wire.Usage{Memory: max(0, r.staged.Memory-usage.Memory), Storage: max(0, r.staged.Storage-usage.Storage)}
 	}

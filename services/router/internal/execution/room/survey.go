@@ -6,16 +6,23 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/services/router/internal/capacity"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
-// The pause between two surveys is the longer of an interval and a time per run, which limits their share of the CPU.
+// The pause between two surveys is the longer of an interval and a time per run, which limits their share of the CPU. It
+// counts the runs of all shards, which may share one process.
 const (
-	busyInterval, busyTimePerRun       = int64(100 * time.Millisecond), int64(50 * time.Microsecond)
-	blockedInterval, blockedTimePerRun = int64(25 * time.Millisecond), int64(10 * time.Microsecond)
+	busyInterval, busyTimePerRun       = int64(100 * time.Millisecond), int64(10 * time.Microsecond)
+	blockedInterval, blockedTimePerRun = int64(25 * time.Millisecond), int64(2 * time.Microsecond)
+	// measuringCost is the number of further runs that a run counts as if it has been measured.
+	measuringCost = 4
 	// quietFactor lengthens the busy pause while nothing happens. A run can still begin to wait, as when its worker leaves.
 	quietFactor = 10
 )
+
+// maxSettled is about the number of runs without a change that the shards measure in one survey. They take turns.
+const maxSettled = 2048
 
 type groupID struct{ user, application string }
 
@@ -25,6 +32,8 @@ type survey struct {
 	hasStarted bool  // the shard has begun a survey since it opened
 	hasBlocked bool  // the latest survey has found a blocked run
 	endedAt    int64 // of the latest survey
+	number     int   // of surveys so far
+	measured   int   // the runs that the latest survey has measured
 
 	loads       map[groupID]*wire.RunLoad // nil unless runs are being measured
 	next, kept  int                       // indexes in Scheduler.order
@@ -37,7 +46,7 @@ type survey struct {
 
 // NextDeadline returns when Tick must run next.
 func (s *Scheduler) NextDeadline() int64 {
-	c, runs := &s.survey, int64(len(s.order))
+	c, runs := &s.survey, int64((len(s.order)+measuringCost*s.survey.measured)*s.Shards)
 	switch {
 	case c.loads != nil, len(c.unreviewed) > 0, !c.hasStarted:
 		return s.Clock.Now
@@ -45,7 +54,7 @@ func (s *Scheduler) NextDeadline() int64 {
 		return c.endedAt + max(blockedInterval, runs*blockedTimePerRun)
 	case c.isNeeded:
 		return c.endedAt + max(busyInterval, runs*busyTimePerRun)
-	case runs > 0:
+	case len(s.order) > 0:
 		return c.endedAt + quietFactor*max(busyInterval, runs*busyTimePerRun)
 	default:
 		return clock.Never
@@ -60,6 +69,7 @@ func (s *Scheduler) Tick() {
 	}
 	if c.loads == nil && len(c.unreviewed) == 0 {
 		c.loads, c.next, c.kept, c.isNeeded, c.hasStarted, c.hasBlocked = make(map[groupID]*wire.RunLoad), 0, 0, false, true, false
+		c.number, c.measured = c.number+1, 0
 	}
 	work := 0
 	for ; c.loads != nil && work < shardhost.StepSize; work++ {
@@ -83,8 +93,11 @@ func (s *Scheduler) measureNext() int {
 	c := &s.survey
 	r := s.order[c.next]
 	c.next++
-	if !r.hasEnded && !s.Executions.Measure(r) {
-		s.Forget(r.ID)
+	// A run that is queued or idle changes rarely without an event, such as when a worker arrives.
+	isSettled := !r.hasChanged && !r.IsBlocked && !r.IsOversized && (r.Class != capacity.Running || !r.HasBegun)
+	if !r.hasEnded && (!isSettled || (c.next+c.number)%(1+len(s.order)*s.Shards/maxSettled) == 0) {
+		s.measure(r)
+		c.measured++
 	}
 	for i := range r.routes {
 		s.expect(r, &r.routes[i])
@@ -92,11 +105,9 @@ func (s *Scheduler) measureNext() int {
 	if r.hasEnded {
 		return 0
 	}
-	// The errors of the estimate must not add up. No record costs more memory than this multiple of its size in the log.
-	const maxMemoryPerByte = 16
-	backlog := int64(s.Ledger.Backlog())
-	r.staged = wire.Usage{Memory: min(r.staged.Memory, maxMemoryPerByte*backlog), Storage: min(r.staged.Storage, backlog)}
-	r.Size = r.Size.Add(r.staged)
+	if r.routes = slices.DeleteFunc(r.routes, func(rt route) bool { return !s.Queues.Owns(rt.queue) }); len(r.routes) == 0 {
+		r.routes = nil
+	}
 	s.order[c.kept] = r
 	c.kept++
 	id := groupID{r.User, r.Application}
@@ -109,6 +120,18 @@ func (s *Scheduler) measureNext() int {
 		c.reviewsNext = append(c.reviewsNext, r)
 	}
 	return len(r.routes)
+}
+
+func (s *Scheduler) measure(r *Run) {
+	if !s.Executions.Measure(r) {
+		s.Forget(r.ID)
+		return
+	}
+	// The errors of the estimate must not add up. No record costs more memory than this multiple of its size in the log.
+	const maxMemoryPerByte = 16
+	backlog := int64(s.Ledger.Backlog())
+	r.staged = wire.Usage{Memory: min(r.staged.Memory, maxMemoryPerByte*backlog), Storage: min(r.staged.Storage, backlog)}
+	r.Size, r.hasChanged = r.Size.Add(r.staged), r.staged != wire.Usage{}
 }
 
 // publish ends the measuring of a survey.
