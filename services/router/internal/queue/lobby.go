@@ -87,7 +87,7 @@ func (ls *Lobbies) forget(q *Queue) {
 }
 
 // Tick removes the queues from the fronts that no longer wait for their turn, and admits the oldest parked ones.
-func (ls *Lobbies) Tick() {
+func (ls *Lobbies) Tick(backlog *Backlog) {
 	now := ls.table.Clock.Now
 	if now < ls.NextDeadline() {
 		return
@@ -99,13 +99,27 @@ func (ls *Lobbies) Tick() {
 				ls.forget(q)
 			}
 		}
-		subscriptions := slices.Collect(maps.Keys(ls.table.Routes.byRoute[l.id.route]))
-		for l.parked.Len() > 0 && (len(l.front) < frontSize || now >= l.admittedAt+maxLobbyPause) {
-			q := l.parked.First()
-			l.parked.Remove(q)
-			l.front[q], l.admittedAt = now, now
-			execution, _ := splitRouteQueue(q.Name)
-			ls.table.Routes.apply(q, execution, subscriptions)
+		switch {
+		case len(l.front) <= frontSize/2:
+			ls.admit(l, frontSize-len(l.front), backlog)
+		case now >= l.admittedAt+maxLobbyPause:
+			ls.admit(l, 1, backlog)
+		}
+	}
+}
+
+// admit moves up to n queues to the front of l. Runs of the same age are adjacent in the log, so one read loads their first
+// messages. A read for each would delay the loads of all other queues.
+func (ls *Lobbies) admit(l *lobby, n int, backlog *Backlog) {
+	now, subscriptions := ls.table.Clock.Now, slices.Collect(maps.Keys(ls.table.Routes.byRoute[l.id.route]))
+	for range min(n, l.parked.Len()) {
+		q := l.parked.First()
+		l.parked.Remove(q)
+		l.front[q], l.admittedAt = now, now
+		execution, _ := splitRouteQueue(q.Name)
+		ls.table.Routes.apply(q, execution, subscriptions)
+		if e := q.ready.Peek(); e != nil && len(q.Consumers) > 0 && q.Gate() == GateOpen && backlog.prefetchedBytes < maxPrefetchedBytes/2 {
+			backlog.cachedMessage(q, e)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (sh *shard) newSteps() []step {
 		{run: sh.room.Tick, deadline: sh.room.NextDeadline},
 		{run: sh.pressure.Tick, deadline: sh.pressure.NextDeadline},
 		{run: sh.queues.Routes.ServeNewQueues},
-		{run: sh.queues.Lobbies.Tick, deadline: sh.queues.Lobbies.NextDeadline},
+		{run: func() { sh.queues.Lobbies.Tick(&sh.backlog) }, deadline: sh.queues.Lobbies.NextDeadline},
 		{run: sh.queues.Drains.Tick, deadline: sh.queues.Drains.NextDeadline},
 		{run: sh.reviser.Tick, deadline: sh.reviser.NextDeadline}, // after Drains.Tick, which requests revisions
 		{run: sh.remote.Appender.Tick, deadline: sh.remote.Appender.NextDeadline, isRemote: true},
