@@ -268,6 +268,9 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 		t.checkLater(r, hintInterval)
 	case c.doubt != "" || c.isRedriving || c.total().InHandover > 0:
 		t.checkLater(r, pollInterval)
+	case t.onlyAwaitsSignals(r): // there can be very many of them
+		r.interval *= 8
+		t.checkLater(r, failedInterval)
 	default:
 		t.checkLater(r, t.checkLimit(r))
 	}
