@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -36,11 +37,17 @@ func (f *File) Convert(ctx context.Context, shards int, progress Progress) error
 		return err
 	}
 	defer scratch.Close() //nolint:errcheck // its content is no longer needed
+	parts, err := createTemp()
+	if err != nil {
+		return err
+	}
+	defer parts.Close() //nolint:errcheck // likewise
 	out, err := createTemp()
 	if err != nil {
 		return err
 	}
 	c := newConverter(&f.Manifest, shards, scratch.content)
+	c.history.Scratch = parts.content
 	if err = c.run(ctx, f, out.content, progress); err == nil {
 		err = out.verify(ctx, func(int64, int64) {})
 	}
@@ -64,6 +71,7 @@ type converter struct {
 	old     *Manifest
 	record  layout.Record
 	ledgers *ledger.Resharder
+	history history.Resharder
 	file    *fileWriter
 	streams map[string]Stream // what file holds so far
 
@@ -76,12 +84,19 @@ func newConverter(old *Manifest, shards int, scratch *os.File) *converter {
 	c := &converter{old: old, record: *old.Mesh, streams: map[string]Stream{}, routeOptions: map[string]time.Time{}, expirySlots: map[string]int{}}
 	c.record.Services = map[string]layout.Service{}
 	maps.Copy(c.record.Services, old.Mesh.Services)
-	c.record.Services[routerService] = layout.Service{Shards: shards}
+	c.record.Services[routerService] = layout.Service{Shards: shards, History: old.Mesh.Services[routerService].History}
 	counts := map[string]int{}
 	for name, s := range c.record.Services {
 		counts[name] = s.Shards
 	}
 	c.ledgers = ledger.NewResharder(scratch, counts, old.MaxPayload)
+	c.history = history.Resharder{
+		PutMetadata: c.ledgers.PutOwnedMetadata,
+		Write:       func(m jslog.Message) error { return c.write(layout.HistoryStream, m) },
+		Target: func(g history.Group, key string) string {
+			return c.ledgers.Target(routerService, cmp.Or(g.Queue, scope.ScopedName(key, "")))
+		},
+	}
 	return c
 }
 
@@ -99,19 +114,24 @@ func (c *converter) run(ctx context.Context, f *File, out io.Writer, progress Pr
 			}
 		}
 	}
-	if err := cmp.Or(c.refusal(), c.ledgers.Finish()); err != nil {
+	if err := c.refusal(); err != nil {
+		return err
+	}
+	if err := cmp.Or(c.history.Finish(ctx), c.ledgers.Finish()); err != nil {
 		return err
 	}
 	return c.finish(ctx)
 }
 
-// addBatch passes frames to the Resharder, and copies all other messages.
+// addBatch passes frames and history to their Resharders, and copies all other messages.
 func (c *converter) addBatch(stream string, batch []jslog.Message) (err error) {
 	var kept []jslog.Message
 	last := c.old.stream(stream).Last
 	for _, m := range batch {
 		switch {
 		case m.Seq > last:
+		case stream == layout.HistoryStream:
+			err = cmp.Or(err, c.history.AddPart(&m))
 		case strings.HasPrefix(m.Subject, shardmap.SubjectPrefix):
 			err = cmp.Or(err, c.ledgers.Add(&m))
 		default:

@@ -51,6 +51,8 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 		c.refuse("queue %s was dead-lettering a FIFO group: wait a few seconds", rest[min(groupDigits, len(rest)):])
 	case "migration":
 		return c.checkMigration(&q, value)
+	case "history":
+		return c.history.AddDescriptor(value)
 	case "expired":
 		return c.moveExpiryHistory(value)
 	case "route-options":

@@ -179,7 +179,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
 	r.record.Level, r.record.Finalizing = r.manifest.Mesh.Level, 0
 	for name, s := range r.manifest.Mesh.Services {
-		r.record.Services[name] = layout.Service{Shards: s.Shards} // on disk, even if the original was in memory
+		r.record.Services[name] = layout.Service{Shards: s.Shards, History: s.History} // on disk, even if the original was in memory
 	}
 	return layout.Write(ctx, r.js, r.record)
 }

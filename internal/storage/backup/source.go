@@ -134,7 +134,12 @@ func (s source) begin(ctx context.Context, _ wire.BackupRequest) (plan, error) {
 		}
 		p.Manifest.Streams = append(p.Manifest.Streams, Stream{Name: store.Name, Bytes: int64(info.State.Bytes), MaxAge: info.Config.MaxAge})
 	}
-	p.Ranges, err = ledger.ReadRanges(ctx, nc, ledgers)
+	if p.Ranges, err = ledger.ReadRanges(ctx, nc, ledgers); err != nil {
+		return p, err
+	}
+	if record, err = layout.Read(ctx, nc); err == nil && record.Services[routerService] != p.Manifest.Mesh.Services[routerService] {
+		err = errors.New("the mesh has created a stream meanwhile") // the ranges may refer to its history
+	}
 	return p, err
 }
 

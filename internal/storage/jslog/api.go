@@ -73,9 +73,13 @@ func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Fra
 // NewestOnReplica is like NewestOf, but asks any replica, preferably the one on the connected server. The frame may be
 // out of date, and a replica that has none causes an error. The reply is not encoded as JSON, so it is far cheaper.
 func NewestOnReplica(ctx context.Context, conn *nats.Conn, stream, subject string) (Frame, error) {
+	return getOnReplica(ctx, conn, stream, fmt.Appendf(nil, `{"last_by_subj":%q}`, subject))
+}
+
+func getOnReplica(ctx context.Context, conn *nats.Conn, stream string, selector []byte) (Frame, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	m, err := conn.RequestWithContext(ctx, directGetPrefix+stream, fmt.Appendf(nil, `{"last_by_subj":%q}`, subject))
+	m, err := conn.RequestWithContext(ctx, directGetPrefix+stream, selector)
 	if err != nil {
 		return Frame{}, err
 	}

@@ -49,5 +49,5 @@ func readFromAnyReplica(ctx context.Context, conn *nats.Conn, stream string, fro
 // ReadNext returns the first message of any stream at or after the sequence from, according to the
 // stream's leader. The message's sequence is 0 if there is none.
 func ReadNext(ctx context.Context, conn *nats.Conn, stream string, from uint64) (Message, error) {
-	return getMessage(ctx, conn, stream, map[string]any{"seq": from, "next_by_subj": ">"})
+	return ReadNextOf(ctx, conn, stream, ">", from)
 }

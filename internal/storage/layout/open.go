@@ -114,6 +114,9 @@ func (o *opener) open(ctx context.Context) (*Record, error) {
 		}
 		stores = append(stores, r.ledgerStores(o.Service)...)
 	}
+	if o.Service == routerService {
+		stores = append(stores, r.historyStores()...)
+	}
 	if err := o.openStores(ctx, r, stores, existing); err != nil {
 		return nil, err
 	}
@@ -202,7 +205,9 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 		}
 		o.Logger.Warn("rebuilding the lost mesh record because the loss was accepted", "stream", name, "shards", shards, "replicas", config.Replicas)
 		r.Level = format.Oldest // the lost level is unknown, and a rebuild must not finalize an upgrade
-		r.Replicas, r.Services[service] = config.Replicas, Service{Shards: shards, Memory: config.Storage == jetstream.MemoryStorage}
+		r.Replicas, r.Services[service] = config.Replicas, Service{
+			Shards: shards, Memory: config.Storage == jetstream.MemoryStorage, History: service == routerService && slices.Contains(existing, HistoryStream),
+		}
 	}
 	return nil
 }
@@ -211,8 +216,11 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 func (o *opener) recordService(ctx context.Context, r *Record, existing []string) error {
 	s, known := r.Services[o.Service]
 	streams := shardmap.Streams(o.Service, s.Shards)
+	if s.History {
+		streams = append(streams, HistoryStream)
+	}
 	switch {
-	case !known && o.Service == "router":
+	case !known && o.Service == routerService:
 		s = Service{Shards: cmp.Or(o.Shards, o.DefaultShards, routerShards), Memory: o.Memory}
 	case !known:
 		s = Service{Shards: cmp.Or(o.Shards, o.DefaultShards, otherShards), Memory: o.Memory}
@@ -222,7 +230,7 @@ func (o *opener) recordService(ctx context.Context, r *Record, existing []string
 	case o.Memory == s.Memory:
 		return nil
 	case s.Memory && !slices.ContainsFunc(streams, func(name string) bool { return slices.Contains(existing, name) }):
-		s.Memory = false // the memory streams ended with NATS, so their storage can be chosen again
+		s.Memory, s.History = false, false // the memory streams ended with NATS, so their storage can be chosen again
 		r.Created = slices.DeleteFunc(r.Created, func(name string) bool { return slices.Contains(streams, name) })
 	default:
 		o.Logger.Warn("ignoring configured storage type; it was fixed when the streams were created", "in_memory", s.Memory, "configured", o.Memory)

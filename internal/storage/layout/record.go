@@ -36,7 +36,8 @@ const (
 	routerShards    = 16 // default of a router that runs as a separate service
 	otherShards     = 4  // default of the retry and dlq services
 
-	recordKey = "mesh"
+	recordKey     = "mesh"
+	routerService = "router"
 )
 
 // Record is the stored layout of a mesh.
@@ -71,10 +72,12 @@ type Service struct {
 	Shards int `json:"shards"`
 	// Memory reports whether the service's streams are held in memory instead of on disk.
 	Memory bool `json:"memory,omitempty"`
+	// History reports whether the router has created HistoryStream.
+	History bool `json:"history,omitempty"`
 }
 
 // ShardedServices returns the names of the services that store messages in shards.
-func ShardedServices() []string { return []string{"router", "retry", "dlq"} }
+func ShardedServices() []string { return []string{routerService, "retry", "dlq"} }
 
 // CheckReplicas returns INVALID_ARGS unless n is from 0, which selects the default, to MaxReplicas.
 func CheckReplicas(n int) error {

@@ -93,11 +93,12 @@ type Kind string
 
 // Kinds of stores.
 const (
-	KindMesh   Kind = "mesh"   // the KV bucket that holds the Record
-	KindLedger Kind = "ledger" // the message logs of some of a service's shards
-	KindKV     Kind = "kv"     // a KV bucket with durable data
-	KindAudit  Kind = "audit"  // the audit log
-	KindLeases Kind = "leases" // the KV bucket of shard leases, which can be recreated without loss
+	KindMesh    Kind = "mesh"    // the KV bucket that holds the Record
+	KindLedger  Kind = "ledger"  // the message logs of some of a service's shards
+	KindHistory Kind = "history" // finished executions and results
+	KindKV      Kind = "kv"      // a KV bucket with durable data
+	KindAudit   Kind = "audit"   // the audit log
+	KindLeases  Kind = "leases"  // the KV bucket of shard leases, which can be recreated without loss
 )
 
 // Store is a JetStream stream of a mesh, or the stream behind one of its KV buckets.
@@ -116,10 +117,11 @@ type Store struct {
 }
 
 // Fractions of an account's storage that stores reserve if the account requires max_bytes. With the
-// default shard counts, all ledger streams get the same size. A tenth stays unreserved.
+// default shard counts, all ledger streams get the same size. A fiftieth stays unreserved.
 const (
 	routerShare   = 0.4
 	serviceShare  = 0.2 // each of retry and dlq
+	historyShare  = 0.08
 	registryShare = 0.04
 	auditShare    = 0.02
 	bucketShare   = 0.01 // each of the other four buckets
@@ -128,13 +130,14 @@ const (
 	unlimitedAccountBytes = 8 << 30
 )
 
-// Stores returns every store of the mesh. The first is the store of the record itself.
+// Stores returns every store of the mesh. The first is the store of the record itself. The history follows the ledgers, so that
+// a backup has every batch to which their copies refer.
 func (r *Record) Stores() []Store {
 	stores := r.sharedStores()
 	for _, service := range slices.Sorted(maps.Keys(r.Services)) {
 		stores = append(stores, r.ledgerStores(service)...)
 	}
-	return stores
+	return append(stores, r.historyStores()...)
 }
 
 // HasStarted reports whether a service has fixed its shard count and created its streams.
@@ -176,24 +179,29 @@ func (r *Record) bucket(kind Kind, name, content string) Store {
 	}}
 }
 
+// minDuplicates is the smallest deduplication window that NATS accepts. No write uses it.
+const minDuplicates = 100 * time.Millisecond
+
+func (s Service) storage() jetstream.StorageType {
+	if s.Memory {
+		return jetstream.MemoryStorage
+	}
+	return jetstream.FileStorage
+}
+
 // ledgerStores returns the streams of a service. They have no limits, because a limit would reject
 // commits or drop live records. Messages are only removed by purging those that no shard needs.
 func (r *Record) ledgerStores(service string) []Store {
-	// minDuplicates is the smallest deduplication window that NATS accepts. Log writes do not use it.
-	const minDuplicates = 100 * time.Millisecond
 	s := r.Services[service]
-	storage, share := jetstream.FileStorage, serviceShare
-	if s.Memory {
-		storage = jetstream.MemoryStorage
-	}
-	if service == "router" {
+	share := serviceShare
+	if service == routerService {
 		share = routerShare
 	}
 	stores := make([]Store, shardmap.StreamCount(s.Shards))
 	for i := range stores {
 		name := shardmap.StreamName(service, i)
 		store := Store{Name: name, Kind: KindLedger, Service: service, share: share / float64(len(stores)), Config: jetstream.StreamConfig{
-			Name: name, Description: "Waybill: message logs of the " + service + " service", Replicas: r.Replicas, Storage: storage,
+			Name: name, Description: "Waybill: message logs of the " + service + " service", Replicas: r.Replicas, Storage: s.storage(),
 			Discard: jetstream.DiscardNew, AllowDirect: true, DenyDelete: true, Duplicates: minDuplicates,
 			Metadata: map[string]string{metaShards: strconv.Itoa(s.Shards), metaHash: hashXXH64, metaLevel: strconv.Itoa(int(format.Oldest))},
 		}}

@@ -248,11 +248,12 @@ func (l *Ledger) Metadata(key string) []byte {
 	return value
 }
 
-// AllMetadata iterates over the metadata entries in no particular order.
+// AllMetadata iterates over the metadata entries in no particular order. The caller must not modify the values, and
+// should copy those that it keeps.
 func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		for r := range l.metadata.all() {
-			if !yield(r.name, r.value) {
+		for id := range l.metadata.entries.All() {
+			if key, value := l.metadata.entries.Content(id); !yield(string(key), value) {
 				return
 			}
 		}

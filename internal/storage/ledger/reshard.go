@@ -80,7 +80,12 @@ func (r *Resharder) Target(service, queue string) string {
 
 // PutMetadata stores a metadata entry in a new ledger.
 func (r *Resharder) PutMetadata(target, key string, value []byte) {
-	r.targets[target].add(appendRecord(nil, &record{kind: KindMetadata, name: key, value: value, owner: r.owners[key]}))
+	r.PutOwnedMetadata(target, r.owners[key], key, value)
+}
+
+// PutOwnedMetadata is like PutMetadata for a key that no old ledger has.
+func (r *Resharder) PutOwnedMetadata(target string, owner uint32, key string, value []byte) {
+	r.targets[target].add(appendRecord(nil, &record{kind: KindMetadata, name: key, value: value, owner: owner}))
 }
 
 // Count adds to the counters of a queue in a service.

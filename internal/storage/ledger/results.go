@@ -3,6 +3,7 @@ package ledger
 import (
 	"cmp"
 	"iter"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -55,18 +56,21 @@ func (e *Entry) IsResult() bool { return e.flags.has(flagResult) }
 // FinalState returns the Meta.FinalState of a result.
 func (e *Entry) FinalState() Counter { return Counter(e.OwnerTag) }
 
+// FinishedAt returns when a result was stored, rounded down to a second.
+func (e *Entry) FinishedAt() time.Time { return time.Unix(int64(e.Attempt), 0) }
+
 // ResultSize returns the bytes that a result counts toward its queue's limit.
 func (e *Entry) ResultSize() int64 {
 	return int64(e.Size) + int64(e.detailSize) - int64(len(e.Queue.Name)) + clientwire.ResultOverhead
 }
 
-func (s *state) addResult(e *Entry, meta *message.Meta) {
+func (s *state) addResult(e *Entry, m *message.Summary, meta *message.Meta) {
 	if e.Queue = s.results.queues[meta.Queue]; e.Queue == nil {
 		e.Queue = &Queue{Name: meta.Queue}
 		s.results.queues[meta.Queue] = e.Queue
 	}
 	e.flags, e.OwnerTag, e.Due, e.Generation = flagResult, meta.FinalState, meta.Due, meta.Generation
-	e.publisher = meta.Owner
+	e.publisher, e.Attempt = meta.Owner, m.Published
 	s.results.entries.put(e)
 	s.countResult(e, 1)
 	s.pinEntry(e)

@@ -60,6 +60,8 @@ type state struct {
 	retainedBytes int64 // see Ledger.RetainedBytes
 	uniqueMemory  int64 // estimated memory of the entries' unique keys
 
+	charged wire.Usage // see Ledger.Charge
+
 	indexesQueues bool // see indexQueues
 
 	// The following fields are valid while a frame is being applied.
@@ -214,7 +216,7 @@ func newEntry(k Key, m *message.Summary) *Entry {
 // add inserts a new entry for one of the recipients of r.
 func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 	if meta.FinalState != 0 {
-		s.addResult(e, meta)
+		s.addResult(e, &r.Summary, meta)
 		return
 	}
 	if meta.RecordKind != 0 {

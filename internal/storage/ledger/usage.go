@@ -79,9 +79,16 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	return wire.Usage{
 		Memory: usageOf(l.messages, l.plain, 0).Memory + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
 			int64(len(l.queues))*MemoryPerQueue + int64(l.traced.size)*memoryPerTrace + l.uniqueMemory +
-			int64(l.metadata.entries.Len())*MemoryPerMetadata + l.metadataBytes,
-		Storage: l.weight - l.records.keptStorage + ids*dedupEntryBytes,
+			int64(l.metadata.entries.Len())*MemoryPerMetadata + l.metadataBytes + l.charged.Memory,
+		Storage: l.weight - l.records.keptStorage + ids*dedupEntryBytes + l.charged.Storage,
 	}
+}
+
+// Charge adds state outside the log to Usage, and to the AccountUsage of owner. change can be negative. It is not stored, so the
+// next owner of the ledger must repeat it.
+func (l *Ledger) Charge(owner uint32, change wire.Usage) {
+	l.charged = l.charged.Add(change)
+	l.accounts.add(owner, change)
 }
 
 // RetainedBytes returns the size of the headers and bodies of the results and records.

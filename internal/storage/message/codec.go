@@ -118,6 +118,8 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 		switch f.Num {
 		case 1:
 			m.ID = protocol.MessageID(f.Fixed(16))
+		case 2:
+			m.Published = unixSeconds(int64(f.Uint()))
 		case 3:
 			m.Priority = uint8(f.Uint())
 		case 4:

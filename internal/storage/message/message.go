@@ -107,6 +107,7 @@ type Summary struct {
 	Priority  uint8
 	Publisher uint32 // see Message.Account
 	History   uint32 // bytes of Message.History
+	Published uint32 // Message.PublishedAt in Unix seconds
 	Expiry    int64  // see Message.Expiry
 	Function  string // see Message.Function
 
@@ -124,7 +125,8 @@ func (m *Message) Account() uint32 {
 // Summarize returns the summary of m.
 func (m *Message) Summarize() Summary {
 	return Summary{
-		ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: m.Account(),
+		Published: unixSeconds(m.PublishedAt),
+		ID:        m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: m.Account(),
 		History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function(), Membership: m.Membership,
 	}
 }
@@ -162,3 +164,5 @@ func Truncate(s string, n int) string {
 	}
 	return s[:n]
 }
+
+func unixSeconds(nanos int64) uint32 { return uint32(nanos / 1e9) }

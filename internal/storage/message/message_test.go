@@ -39,6 +39,7 @@ func TestMessage_RoundTrip(t *testing.T) {
 func TestSummary_MatchesMessage(t *testing.T) {
 	m := fullMessage()
 	want := message.Summary{ID: m.ID, Size: 17, Group: message.GroupHash("g"), Priority: 9, Publisher: message.PublisherHash(m.Publisher), History: uint32(len(m.History))}
+	want.Published = uint32(m.PublishedAt / 1e9)
 	if got := m.Summarize(); got != want {
 		t.Errorf("Summarize: got %+v, want %+v", got, want)
 	}

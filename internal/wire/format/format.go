@@ -91,6 +91,11 @@ func (g *Gate) Level() Level {
 // Set changes the mesh's level. g must not be nil.
 func (g *Gate) Set(level Level) { g.level.Store(int64(level)) }
 
+// Allows reports whether Require returns nil for f, which must not be empty. It allocates nothing.
+func (g *Gate) Allows(f Feature) bool {
+	return slices.ContainsFunc(g.Build().Features, func(r Requirement) bool { return r.Feature == f && g.Level() >= r.Level })
+}
+
 // Require returns UNSUPPORTED if f needs a higher level than the mesh has, and INTERNAL if f is not in
 // the table of features. Call it before the feature stores or sends anything.
 func (g *Gate) Require(f Feature) error {

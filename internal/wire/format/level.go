@@ -23,6 +23,7 @@ const (
 	UniqueSuccessors    Feature = "unique-successors"
 	KeptMessages        Feature = "kept-messages"
 	StoredAnnouncements Feature = "stored-announcements"
+	History             Feature = "history"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -35,4 +36,5 @@ var features = []Requirement{
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
 	{KeptMessages, 7, "A run's messages are written again if their remote broker loses them"},
 	{StoredAnnouncements, 7, "A change event that a registry fails to publish is published later"},
+	{History, 7, "Finished runs and kept results move to disk instead of being evicted"},
 }

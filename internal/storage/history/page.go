@@ -1,0 +1,123 @@
+package history
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strings"
+)
+
+// Page collects the first executions of a listing, from any number of sources. Set its fields before the first call.
+type Page struct {
+	// Limit is the number of executions to collect. It must be positive.
+	Limit int
+	// Newest sorts by Started, newest first, and then by Key. Otherwise the page is sorted by Key.
+	Newest bool
+	// After, if set, has the Key and Started of the last execution on the previous page.
+	After *Entry
+	// Applications selects these applications, or all if it is empty.
+	Applications []string
+	// Prefix selects the keys that start with it.
+	Prefix string
+	// States has a bit for each Entry.State to select.
+	States uint8
+
+	items []Item
+	last  *Entry // if set, Limit items do not follow it
+}
+
+// Compare orders two entries of the listing.
+func (p *Page) Compare(a, b *Entry) int {
+	if p.Newest && a.Started != b.Started {
+		return cmp.Compare(b.Started, a.Started)
+	}
+	return strings.Compare(a.Key, b.Key)
+}
+
+// Selects reports whether the page includes the executions of an application.
+func (p *Page) Selects(application string) bool {
+	return len(p.Applications) == 0 || slices.Contains(p.Applications, application)
+}
+
+// Wants reports whether an execution of a selected application may belong on the page. It does not keep e.Key.
+func (p *Page) Wants(e *Entry) bool {
+	return p.States&(1<<e.State) != 0 && (p.last == nil || p.Compare(e, p.last) < 0) && (p.After == nil || p.Compare(e, p.After) > 0) &&
+		strings.HasPrefix(e.Key, p.Prefix)
+}
+
+// Add adds an execution for which Wants has returned true.
+func (p *Page) Add(item Item) {
+	if p.items = append(p.items, item); len(p.items) >= 2*p.Limit || p.last == nil && len(p.items) == p.Limit {
+		p.Items()
+	}
+}
+
+// Items returns the executions in their order. One that was added twice appears once.
+func (p *Page) Items() []Item {
+	slices.SortFunc(p.items, func(a, b Item) int { return p.Compare(&a.Entry, &b.Entry) })
+	p.items = slices.CompactFunc(p.items, func(a, b Item) bool { return a.Key == b.Key })
+	if len(p.items) >= p.Limit {
+		p.items, p.last = p.items[:p.Limit], new(p.items[p.Limit-1].Entry)
+	}
+	return p.items
+}
+
+// source is a batch that may have executions for a page.
+type source struct {
+	*batch
+
+	row   int   // the first that the page can select
+	bound Entry // no selected entry precedes it
+}
+
+// List adds the archive's executions to p. It looks at the bounds of every batch, but only at the rows of those that
+// overlap the page.
+func (a *Archive) List(p *Page) {
+	sources := make([]source, 0, len(a.batches))
+	for _, b := range a.batches {
+		if s, ok := a.sourceOf(b, p); ok {
+			sources = append(sources, s)
+		}
+	}
+	slices.SortFunc(sources, func(x, y source) int { return p.Compare(&x.bound, &y.bound) })
+	now := a.Now()
+	for i := range sources {
+		s := &sources[i]
+		if p.last != nil && p.Compare(&s.bound, p.last) > 0 {
+			return
+		}
+		for key, e := range a.tableOf(s.batch).from(s.row) {
+			if e.Key = string(key); !strings.HasPrefix(e.Key, p.Prefix) || !p.Newest && p.last != nil && e.Key > p.last.Key {
+				break
+			}
+			if e.Expires > now && p.Wants(&e) {
+				p.Add(Item{s.Group, e, s.parts})
+			}
+		}
+	}
+}
+
+func (a *Archive) sourceOf(b *batch, p *Page) (_ source, ok bool) {
+	after := cmp.Or(p.After, &Entry{Started: math.MaxInt64})
+	if b.Queue != "" || b.states&p.States == 0 || !p.Selects(b.Application) {
+		return source{}, false
+	}
+	s, first := source{batch: b, bound: Entry{Started: b.lastStart}}, max(p.Prefix, after.Key)
+	if p.Newest {
+		if first = p.Prefix; b.firstStart > after.Started || p.last != nil && b.lastStart < p.last.Started {
+			return source{}, false
+		}
+		if first == "" {
+			return s, true
+		}
+	}
+	t := a.tableOf(b)
+	if s.row = t.search(first); s.row == t.len() {
+		return source{}, false
+	}
+	key, _ := t.split(s.row)
+	if !p.Newest {
+		s.bound.Key = string(key)
+	}
+	return s, strings.HasPrefix(string(key), p.Prefix)
+}
