@@ -544,6 +544,27 @@ tests:
       - eval_time: 15m
         alertname: WaybillBacklogNearCapacity
         exp_alerts: []
+  - name: WaybillHistoryNearCapacity fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_history_quota_ratio{service="router"}', values: '0.6x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: WaybillHistoryNearCapacity
+        exp_alerts:
+          - exp_labels: {severity: warning, service: router}
+            exp_annotations:
+              summary: 'Finished executions and kept results use 60% of a quota.'
+              description: 'Nothing is deleted before its retention ends, so new work gets QUOTA_EXCEEDED once the quota is full. Delete history with `waybill execution prune --application NAME --older-than 12h`, lower the retention, or add memory or storage.'
+              runbook: docs/how-to/runbooks.md#waybillhistorynearcapacity
+  - name: WaybillHistoryNearCapacity does not fire
+    interval: 1m
+    input_series:
+      - {series: 'waybill_history_quota_ratio{service="router"}', values: '0.5x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: WaybillHistoryNearCapacity
+        exp_alerts: []
   - name: WaybillQuotaNearlyFull fires
     interval: 1m
     input_series:

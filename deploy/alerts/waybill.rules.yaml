@@ -243,6 +243,14 @@ groups:
           summary: 'A backlog uses more than 80% of its {{ $labels.resource }} quota.'
           description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
           runbook: docs/how-to/runbooks.md#waybillbacklognearcapacity
+      - alert: WaybillHistoryNearCapacity
+        expr: 'waybill_history_quota_ratio > 0.5'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Finished executions and kept results use {{ $value | humanizePercentage }} of a quota.'
+          description: 'Nothing is deleted before its retention ends, so new work gets QUOTA_EXCEEDED once the quota is full. Delete history with `waybill execution prune --application NAME --older-than 12h`, lower the retention, or add memory or storage.'
+          runbook: docs/how-to/runbooks.md#waybillhistorynearcapacity
       - alert: WaybillReconcileMismatch
         expr: 'waybill_reconcile_gaps > 0'
         labels: {severity: critical}

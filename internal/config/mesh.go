@@ -196,7 +196,7 @@ func queueKeys() []Key {
 		{Name: "group_rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
 		{Name: "incompatible_grace_ms", Kind: Number, Max: maxMillis, Doc: "How long a job waits for a worker that can decode it before it is dead-lettered, in milliseconds. If unset or 0, one hour."},
 		{Name: "result_ttl_ms", Kind: Number, Max: maxMillis, Doc: "How long the result or error of a finished job is kept, in milliseconds. If unset or 0, none is kept."},
-		{Name: "result_max_bytes", Kind: Number, Max: 1 << 50, Doc: "Maximum total size of the kept results, in bytes. If unset or 0, it is 256 MiB."},
+		{Name: "result_max_bytes", Kind: Number, Max: 1 << 50, Doc: "Maximum total size of the kept results, in bytes. If unset or 0, there is no limit."},
 		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},
 		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."},
 	}

@@ -80,6 +80,9 @@ func (a Applications) requireQueue(queue, others string) error {
 // Confine implements Confinable.
 func (q *ExecutionsRequest) Confine(own Applications) error { return own.narrow(&q.Applications) }
 
+// Confine implements Confinable.
+func (q *PruneRequest) Confine(own Applications) error { return own.narrow(&q.Applications) }
+
 // Confine implements Confinable. Any other queue appears not to exist, so that a caller can try each meaning of a name.
 func (q *QueuesRequest) Confine(own Applications) error { return own.narrow(&q.Applications) }
 

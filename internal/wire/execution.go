@@ -3,6 +3,7 @@ package wire
 import (
 	"math"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -32,6 +33,38 @@ func (q *ExecutionsRequest) SortKey(execution string, started time.Time) string 
 	return strconv.FormatInt(math.MaxInt64-started.UnixNano(), 10) + "-" + execution
 }
 
+// ParseAfter returns the arguments of SortKey from which After was made. started is zero unless Newest is set.
+func (q *ExecutionsRequest) ParseAfter() (execution string, started time.Time, _ error) {
+	if !q.Newest || q.After == "" {
+		return q.After, time.Time{}, nil
+	}
+	digits, execution, _ := strings.Cut(q.After, "-")
+	n, err := strconv.ParseInt(digits, 10, 64)
+	if err != nil {
+		return "", time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid after %.64q: pass the field next of the previous page, and keep the order", q.After)
+	}
+	return execution, time.Unix(0, math.MaxInt64-n), nil
+}
+
+// PruneRequest deletes finished executions and kept results before their retention ends. It never deletes a failed execution
+// that can be resumed. An id stays taken until 130 s after the end of its execution.
+type PruneRequest struct {
+	// Applications selects the executions of these applications, and the results in their queues. The default is all.
+	Applications Applications `json:"applications,omitempty" audit:"applications"`
+	// OlderThanMs spares what has ended more recently.
+	OlderThanMs int64  `json:"older_than_ms" audit:"older_than_ms,always"`
+	Actor       string `json:"actor,omitempty"`
+}
+
+// PruneAdvice is the remedy that every refusal for lack of memory or storage names.
+const PruneAdvice = "delete finished executions and results with `waybill execution prune --application NAME --older-than 12h`"
+
+// PruneReply gives the numbers of deleted executions and results.
+type PruneReply struct {
+	Executions int64 `json:"executions" audit:"executions,always"`
+	Results    int64 `json:"results" audit:"results"`
+}
+
 // ExecutionsPage is a page of the executions in the shards of one router.
 type ExecutionsPage struct {
 	ShardCoverage
@@ -55,6 +88,9 @@ const (
 	// VerbDiscarded sends a DiscardedHint from a DLQ shard to that shard. It has no reply.
 	VerbDiscarded = "discarded"
 )
+
+// VerbPrune passes a request to each router shard: PruneRequest → PruneReply.
+const VerbPrune = "prune"
 
 // MaxNamedItems is the number of a queue's failed items beyond which a router shard may keep only a count.
 const MaxNamedItems = 1000

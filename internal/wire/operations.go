@@ -119,6 +119,7 @@ var (
 	OpExecutions  = perApplication(broadcast[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"router.executions", RoleViewer))
 	OpMessages    = perApplication(query[MessagesRequest, MessagesPage](clientwire.Prefix+"router.messages", RoleViewer))
 	OpPrepare     = broadcast[Placement, PrepareReply](clientwire.Prefix+"router.prepare", RoleService)
+	OpPrune       = perApplication(change[PruneRequest, PruneReply](clientwire.Prefix+"router.executions.prune", RoleOperator, "execution.prune"))
 	OpQueuePause  = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause"))
 	OpQueuePeek   = perApplication(query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer))
 	OpQueuePurge  = perApplication(change[QueuePurgeRequest, QueuePurgeReply](clientwire.Prefix+"router.queue.purge", RoleOperator, "queue.purge"))

@@ -22,7 +22,7 @@ type MessageStatus = protocol.MessageStatus
 func ResultTTL(d time.Duration) QueueOption { return option("result_ttl_ms", d.Milliseconds()) }
 
 // ResultMaxBytes limits the total size of the queue's kept results, counting 200 extra bytes for each. Those
-// that expire first are evicted. The minimum is 1 MiB, and the default is 256 MiB. It requires ResultTTL.
+// that expire first are evicted. The minimum is 1 MiB, and the default is no limit. It requires ResultTTL.
 func ResultMaxBytes(n int64) QueueOption { return option("result_max_bytes", n) }
 
 // MessageStatus returns the status of the message with the given Receipt.Handle. Any client whose user may publish to

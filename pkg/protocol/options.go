@@ -80,7 +80,7 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 
 	// ResultTTLMs is how long the result or error of a finished message is kept. By default, none is kept.
 	ResultTTLMs int64 `json:"result_ttl_ms,omitempty"`
-	// ResultMaxBytes limits the total size of the kept results. The default is 256 MiB, and the minimum 1 MiB.
+	// ResultMaxBytes limits the total size of the kept results. The default is no limit, and the minimum 1 MiB.
 	ResultMaxBytes int64 `json:"result_max_bytes,omitempty"`
 
 	// Retention is how long an offline observer's queue keeps receiving its topic. The default is RetentionForever for a

@@ -61,6 +61,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbConfigure, o.Configure)
 	shardhost.ServeVerb(e, wire.VerbExecution, o.Executions().Handle)
 	shardhost.ServeVerb(e, wire.VerbStoredStart, o.Executions().StoredStart)
+	shardhost.ServeVerb(e, wire.VerbPrune, o.Prune)
 	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
 	e.Raw("discarded", wire.OwnerSubject(o.Name(), wire.VerbDiscarded), o.HandleDiscarded)
 	e.Raw("permits", wire.OwnerSubject(o.Name(), wire.VerbPermits), o.HandleDemand)

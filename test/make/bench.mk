@@ -9,7 +9,7 @@ DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
 # The number of messages in each measurement of `make bench-sdks`.
 SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 
-.PHONY: bin/bench-peers bench bench-brokers bench-peers bench-incident bench-results bench-recovery bench-sdks
+.PHONY: bin/bench-peers bench bench-brokers bench-peers bench-incident bench-results bench-history bench-recovery bench-sdks
 
 COMPARED_SCENARIOS := pipeline,pipeline-delay,pipeline-cluster,jobs,publish-64,window-512,jobs-64k,queues-256,queues-many,topic-1,topic-10,fail-once,latency,redrive,lateness
 COMPARED_SYSTEMS   := mesh-always,mesh-cluster,raw,raw-async,raw-cluster,file,asynq-always,asynq-everysec,river
@@ -71,6 +71,9 @@ bench-python: ## Compare only the default Python worker with --in-process
 
 bench-results: ## Measure only the cost of keeping and looking up results
 	@$(GOTEST) -tags integration -bench Results -benchtime 1x ./test/bench/results -results $(if $(filter --quick,$(BENCH)),100000,1000000)
+
+bench-history: ## Measure listings, reads and failovers with a million finished runs
+	@$(GOTEST) -tags integration -bench History -benchtime 1x ./test/bench/history -runs $(if $(filter --quick,$(BENCH)),50000,1000000)
 
 bench-recovery: ## Measure only the recovery times, a cluster's longest stalls and the cost of scrubbing
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery

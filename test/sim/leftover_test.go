@@ -12,6 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -85,7 +86,7 @@ func (i *inventory) Opened(l *ledger.Ledger) {
 	for key, value := range l.AllMetadata() {
 		_, isQueue := broker.ParseQueueMetadataKey(key)
 		if !strings.HasPrefix(key, "cancelled/") { // a shard keeps a fixed number of these histories, in place of a log
-			add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix) || isQueue && !broker.RecordsQueue(value))
+			add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix) || strings.HasPrefix(key, history.KeyPrefix) || isQueue && !broker.RecordsQueue(value))
 		}
 	}
 	for e := range l.Records() {

@@ -2,6 +2,8 @@ package admin
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -40,7 +42,13 @@ func Executions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (E
 
 // AllExecutions is like Executions, but returns all pages as one.
 func AllExecutions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (ExecutionPage, error) {
-	all := ExecutionPage{Executions: []protocol.ExecutionStatus{}}
+	all, isByID := ExecutionPage{Executions: []protocol.ExecutionStatus{}}, !q.Newest && q.After == ""
+	if isByID { // executions that started together are stored together, so this order reads each batch once
+		q.Newest = true
+		defer func() {
+			slices.SortFunc(all.Executions, func(a, b protocol.ExecutionStatus) int { return strings.Compare(a.Execution, b.Execution) })
+		}()
+	}
 	for {
 		page, err := Executions(ctx, nc, q)
 		all.Missing = appendUnique(all.Missing, page.Missing)
@@ -49,6 +57,11 @@ func AllExecutions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest)
 			return all, err
 		}
 	}
+}
+
+// Prune permanently deletes finished executions and kept results.
+func Prune(ctx context.Context, nc *nats.Conn, q wire.PruneRequest) (wire.PruneReply, error) {
+	return mesh.Call(ctx, nc, wire.OpPrune, q)
 }
 
 // ExecutionStatus sends a request to clientwire.SubjectExecutionStatus.

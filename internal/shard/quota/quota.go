@@ -202,7 +202,7 @@ const mib = 1 << 20
 func (b *budget) exceeded(resource, destination string, held int64, holders, remedy string) error {
 	return protocol.Errorf(protocol.CodeQuotaExceeded,
 		"%s quota reached for %q: its backlog uses %.1f MiB%s and the mesh %.1f of %.1f MiB; the message was not stored "+
-			"(start workers, discard dead letters, cancel executions (see `waybill execution ls`), or %s)",
+			"(start workers, discard dead letters, cancel executions (see `waybill execution ls`), "+wire.PruneAdvice+", or %s)",
 		resource, destination, float64(held)/mib, holders, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
 }
 

@@ -50,7 +50,7 @@ const (
 	MaxKeptResultBytes = 1 << 20
 	// MaxResultBytes limits a result that a join or run needs, and the payload in a protocol.MessageStatus.
 	MaxResultBytes = 256 << 10
-	// DefaultResultMaxBytes is the default of protocol.QueueOptions.ResultMaxBytes.
+	// DefaultResultMaxBytes is the default of protocol.QueueOptions.ResultMaxBytes below format level 7, which has none.
 	DefaultResultMaxBytes = 256 << 20
 	// ResultOverhead counts toward protocol.QueueOptions.ResultMaxBytes for each finished message.
 	ResultOverhead = 200

@@ -31,6 +31,7 @@ var documents = []any{
 	wire.DelayedCountRequest{}, wire.DelayedCountReply{}, wire.DelayedCount{},
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.DiscardedHint{}, wire.ForgetOptionsRequest{},
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.EndingMessage{}, wire.RouteTiming{}, wire.Removals{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
+	wire.PruneRequest{}, wire.PruneReply{},
 	clientwire.CompletedDelivery{}, wire.FunctionInfo{}, clientwire.FunctionSpec{}, wire.FunctionsPage{}, wire.FunctionsRequest{},
 	clientwire.RegisterRequest{}, clientwire.Application{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{},
 	wire.RunLoad{}, wire.RunClass{}, wire.RankedRun{}, wire.RunClaim{}, protocol.PublishAck{},

@@ -62,7 +62,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
 		"wb.v1.dlq.edit",
-		"wb.v1.router.queue.pause", "wb.v1.router.queue.resume", "wb.v1.router.queue.purge", "wb.v1.router.cancel",
+		"wb.v1.router.queue.pause", "wb.v1.router.queue.resume", "wb.v1.router.queue.purge", "wb.v1.router.executions.prune", "wb.v1.router.cancel",
 		"wb.v1.gateway.webhook.set", "wb.v1.gateway.webhook.rotate", "wb.v1.gateway.webhook.remove",
 		"wb.v1.registry.schedule.add", "wb.v1.registry.schedule.remove",
 		"wb.v1.task.start.redrive", "wb.v1.task.start.discard", "wb.v1.task.pause", "wb.v1.task.resume", "wb.v1.task.cancel",
@@ -75,7 +75,7 @@ var endpoints = map[audience][]string{
 	},
 	internal: {
 		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",
-		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.join-results", "wb.v1.router.shard.*.discarded",
+		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.prune", "wb.v1.router.shard.*.join-results", "wb.v1.router.shard.*.discarded",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
 		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",

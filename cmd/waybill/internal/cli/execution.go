@@ -26,6 +26,7 @@ type executionCmd struct {
 	Rerun  executionRerunCmd  `cmd:"" help:"Start a new pipeline run from the input of another."`
 	Close  executionCloseCmd  `cmd:"" help:"End the input of a pipeline run, so that it can finish."`
 	Cancel executionCancelCmd `cmd:"" help:"Stop a pipeline run and discard its messages."`
+	Prune  executionPruneCmd  `cmd:"" help:"Delete finished pipeline runs and kept results early."`
 }
 
 // executionArg is the argument of the commands for one execution.
@@ -58,14 +59,37 @@ type executionLsCmd struct {
 	State       protocol.ExecutionState `help:"List only the executions in this state: open, running, succeeded, failed or cancelled." placeholder:"STATE"`
 	Application []string                `help:"List only the executions of this application. Repeatable. Default: all that the user may see." placeholder:"NAME"`
 	Prefix      string                  `help:"List only the executions whose ids start with this text." placeholder:"TEXT"`
+	Limit       *int                    `help:"List only this many executions, newest first; at most 1000. Default 50 on a terminal without --json, and otherwise all, by id." placeholder:"N" xor:"extent"`
+	All         bool                    `help:"List all executions by id, even on a terminal." xor:"extent"`
 
 	watchFlags
+
+	isOnTerminal bool
 }
 
-func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
+func (c *executionLsCmd) Run(a *app) error {
+	c.isOnTerminal = isTerminal(a.stdout) // --watch replaces stdout with a buffer
+	return c.watchFlags.run(a, c.list)
+}
+
+// fetch returns the newest page or all executions.
+func (c *executionLsCmd) fetch(a *app) (admin.ExecutionPage, error) {
+	const terminalPage = 50
+	q := wire.ExecutionsRequest{State: c.State, Applications: c.Application, Prefix: c.Prefix}
+	switch {
+	case c.Limit != nil && (*c.Limit < 1 || *c.Limit > admin.MaxPage):
+		return admin.ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be between 1 and %d, or use --all", *c.Limit, admin.MaxPage)
+	case c.Limit != nil:
+		q.Limit = *c.Limit
+	case c.All || a.flags.JSON || !c.isOnTerminal:
+		return longRequest(a, admin.AllExecutions, q)
+	}
+	q.Newest, q.Limit = true, cmp.Or(q.Limit, terminalPage)
+	return request(a, admin.Executions, q)
+}
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := longRequest(a, admin.AllExecutions, wire.ExecutionsRequest{State: c.State, Applications: c.Application, Prefix: c.Prefix})
+	page, err := c.fetch(a)
 	if err != nil {
 		return err
 	}
@@ -88,6 +112,9 @@ func (c *executionLsCmd) list(a *app) error {
 				byteSize(e.MemoryBytes), byteSize(e.StorageBytes), cmp.Or(e.User, "-"))
 		}
 		a.printGrid(g, empty)
+		if page.More {
+			a.hintf("showing the newest %d; add --limit N or --all for more", len(all))
+		}
 		printPartialReasons(a, all, func(e *protocol.ExecutionStatus) string { return e.PartialReason })
 	})
 }

@@ -142,6 +142,7 @@ var examples = map[string]string{
 	"execution wait":   "waybill execution wait run-1 --max-wait 10m",
 	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --final report\nwaybill execution close run-1 --on-end runs::notify --on-end-queue default",
 	"execution cancel": "waybill execution cancel run-1",
+	"execution prune":  "waybill execution prune --application shop --older-than 12h",
 
 	"queue pause":             "waybill queue pause run-1/parse\nwaybill queue pause --execution run-1",
 	"queue resume":            "waybill queue resume run-1/parse",
@@ -219,7 +220,8 @@ var details = map[string]string{
 	"execution input":         "Prints one message per line, in the form that execution start --input reads, and the final stage on stderr.",
 	"execution skip":          "A failed item is a message that was dead-lettered, has expired, was cancelled or is lost. Its joins continue without its result. A skip is final: the dead letter stays readable for the execution's retention, but cannot be redriven. The final stage cannot be skipped.",
 	"execution rerun":         "Uses the stored input, final stage, deadline and retention, and prints the new id. Every stage runs again. The original execution does not change.",
-	"execution ls":            "DONE counts the acknowledged and the published messages. An execution that has ended stays listed until its summary expires, normally after 24 hours.",
+	"execution prune":         "Frees memory and storage before the retention ends. The id of a deleted execution can be used again, so a repeated start runs again. The id and some of the storage stay taken until 130s after the execution's end. A failed execution that can be resumed is kept.",
+	"execution ls":            "Prints the newest 50 executions on a terminal. DONE counts the acknowledged and the published messages. An execution that has ended stays listed until its summary expires, normally after 24 hours.",
 	"execution show":          "DONE counts the acknowledged and the published messages, and FAILURES the failed attempts. NEXT lists the routes to which a route's handlers have sent messages. DURATION spans a route's acknowledged attempts, and HANDLER TIME is their sum. Up to 20 waiting joins and 20 failed items follow.",
 	"execution close":         "Refuses further publishes, except those of the execution's running handlers. Follow-ups, retries and redrives continue. The execution then succeeds, or fails if it has failed items. Closing cannot be undone, and the id cannot be reused until its summary expires, normally after 24 hours.",
 	"execution cancel":        "Discards the execution's ready messages, delayed messages and dead letters, and cancels its running handlers. This cannot be undone. If a broker or service is unavailable, the command reports that the deletion is pending, and the mesh completes it later.",

@@ -39,7 +39,7 @@ type optionFlags struct {
 	BackoffJitter     *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
 	IncompatibleGrace *config.DurationMs `json:"incompatible_grace_ms,omitempty" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default 1h."`
 	ResultTTL         *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
-	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" type:"size" help:"Maximum total size of the kept results; the oldest are evicted. Default 256MiB."`
+	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" type:"size" help:"Maximum total size of the kept results; the oldest are evicted. Default: no limit."`
 	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default forever with an id, a consumer group or a webhook, and otherwise 30s."`
 }
 

@@ -178,7 +178,7 @@ export interface QueueOptions {
    * requires. By default none is kept. Observers cannot have this option.
    */
   resultTtlMs?: number | undefined;
-  /** Limits the total size of the kept results, from 1 MiB. It requires `resultTtlMs`. The default is 256 MiB. */
+  /** Limits the total size of the kept results, from 1 MiB. It requires `resultTtlMs`. The default is no limit. */
   resultMaxBytes?: number | undefined;
   /**
    * How long a message waits for a worker that can decode it before it is dead-lettered, in milliseconds since a worker

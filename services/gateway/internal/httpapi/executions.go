@@ -61,6 +61,14 @@ type skipInput struct {
 	Body SkipSelection
 }
 
+// PruneSelection is the body of a request that deletes finished executions and kept results.
+type PruneSelection struct {
+	Applications []string `json:"applications,omitempty" maxItems:"64" doc:"Delete the executions of these applications, and the results in their queues. The default is all that the user may change."`
+	OlderThanMs  int64    `json:"older_than_ms" minimum:"0" doc:"Delete only what has ended at least this long ago."`
+}
+
+type pruneInput struct{ Body PruneSelection }
+
 type closeInput struct {
 	ExecutionID
 
@@ -112,6 +120,16 @@ func (s executionAPI) register(api huma.API) {
 		Summary:     "Let an execution continue without failed items",
 		Description: "A skip is final. It returns CONFLICT, and skips nothing, if a listed message is the final stage or has not failed.",
 	}, s.skip)
+	addOperation(api, operator, huma.Operation{
+		OperationID: "prune-executions", Metadata: perApplication(), Method: http.MethodPost, Path: "/executions/prune", Tags: tags,
+		Summary: "Permanently delete finished executions and kept results before their retention ends",
+		Description: "The id of a deleted execution can be used again, so a repeated start runs again. It stays taken until 130 s after the end. " +
+			"A failed execution that can be resumed is kept.",
+	}, s.prune)
+}
+
+func (s executionAPI) prune(ctx context.Context, in *pruneInput) (*response[wire.PruneReply], error) {
+	return respond(admin.Prune(ctx, s.nc, wire.PruneRequest{Applications: in.Body.Applications, OlderThanMs: in.Body.OlderThanMs, Actor: actorHTTP}))
 }
 
 func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[admin.ExecutionPage], error) {

@@ -204,6 +204,8 @@ func sum(all []wire.Stats) (instances map[string]float64, counters map[series]ui
 			switch previous, isKnown := gauges[at]; {
 			case !isKnown:
 				gauges[at] = value
+			case name == "history_quota_ratio": // each router reports its own shards
+				gauges[at] += value
 			case strings.HasSuffix(name, "_seconds"), strings.HasSuffix(name, "_ratio"):
 				gauges[at] = max(previous, value)
 			case name == "disk_available_bytes": // every replica needs the space

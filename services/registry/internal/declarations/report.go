@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 )
 
@@ -136,9 +135,6 @@ func withDefaults(o protocol.QueueOptions) protocol.QueueOptions {
 	}
 	if o.BackoffMs > 0 {
 		defaults.BackoffType, defaults.BackoffMaxMs = protocol.BackoffExponential, max(time.Hour.Milliseconds(), o.BackoffMs)
-	}
-	if o.ResultTTLMs > 0 {
-		defaults.ResultMaxBytes = clientwire.DefaultResultMaxBytes
 	}
 	return defaults.Merge(o)
 }

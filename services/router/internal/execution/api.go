@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -26,7 +24,6 @@ const (
 	cancelWait = 5 * time.Second
 	// replyTimeout limits a request to another router, in addition to the time for which it may wait.
 	replyTimeout = 2*shardenv.QueryTimeout + 2*time.Second
-	maxPage      = 1000
 )
 
 // API serves the clients' requests on one router, and passes each to the shard that owns its execution.
@@ -115,68 +112,4 @@ func callOwner[R any](ctx context.Context, a *API, verb string, serve func(*Tabl
 		}
 	}
 	return mesh.ParkDuring(ctx, send(q), send(wire.ExecutionRequest{Execution: q.Execution, User: q.User, Input: q.Input, Result: q.Result}))
-}
-
-// row is one execution of a listing.
-type row struct {
-	key    string
-	id     string
-	table  *Table
-	status *protocol.ExecutionStatus // nil if the execution has expired
-}
-
-// list returns a page of the executions in this router's shards.
-func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
-	page := wire.ExecutionsPage{Total: a.Leases.Total()}
-	if err := q.Applications.Check(); err != nil {
-		return page, err
-	}
-	var tables []*Table
-	for i := range page.Total {
-		if t := a.Local(i); t != nil {
-			tables = append(tables, t)
-		}
-	}
-	tables = lease.FilterHeld(ctx, a.Leases, tables)
-	rows := selectRows(ctx, tables, &q)
-	if limit := min(cmp.Or(max(q.Limit, 0), maxPage), maxPage); len(rows) > limit {
-		rows, page.More = rows[:limit], true
-	}
-	began := time.Now()
-	_ = shardenv.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
-		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, nil, began)
-		if v.status.Routes, v.status.Warnings, v.status.Joins, v.status.Failures = nil, nil, nil, nil; err == nil {
-			r.status = &v.status
-		}
-		return err
-	})
-	for _, r := range rows {
-		// The id may have expired and been taken by another application since it was selected.
-		if r.status != nil && q.Applications.Covers(wire.Applications{r.status.Application}) {
-			page.Executions = append(page.Executions, *r.status)
-		}
-	}
-	for _, t := range tables {
-		if t.checks.ctx.Err() == nil {
-			page.Shards = append(page.Shards, t.Name())
-		}
-	}
-	return page, ctx.Err()
-}
-
-// selectRows returns the executions that match q, in order.
-func selectRows(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (rows []*row) {
-	for _, t := range tables {
-		all, _ := t.list(ctx, q.Applications) // fails only if the shard has closed or ctx has ended
-		for _, e := range all {
-			if q.State != "" && q.State != e.State || !strings.HasPrefix(e.Execution, q.Prefix) {
-				continue
-			}
-			if key := q.SortKey(e.Execution, timeOf(e.started)); key > q.After {
-				rows = append(rows, &row{key: key, id: e.Execution, table: t})
-			}
-		}
-	}
-	slices.SortFunc(rows, func(a, b *row) int { return strings.Compare(a.key, b.key) })
-	return rows
 }

@@ -2,10 +2,12 @@ package execution
 
 import (
 	"context"
+	"math"
 	"strconv"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -26,14 +28,14 @@ func (s *stepCounter) Call(_ context.Context, f func(done func())) error {
 
 func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 	shard := &stepCounter{}
-	table := &Table{Shard: shard}
+	table := &Table{Shard: shard, History: &history.Archive{Now: func() int64 { return 0 }}}
 	add := func(id, application string) *run {
 		r := table.activate(&run{id: id, State: protocol.ExecutionOpen, Application: application})
 		table.byApplication.add(r)
 		return r
 	}
 	addEnded := func(id, application string) {
-		table.summaries.add(&run{id: id, State: protocol.ExecutionSucceeded, Application: application}, wire.Usage{}, new(clock.Tick))
+		table.retention.add(&run{id: id, State: protocol.ExecutionSucceeded, Application: application}, wire.Usage{}, new(clock.Tick))
 	}
 	for i := range 3 * shardhost.StepSize {
 		add(strconv.Itoa(i), "shop-admin")
@@ -41,11 +43,16 @@ func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 	}
 	own := add("own", "shop")
 	addEnded("ended", "shop")
-	if got, err := table.list(t.Context(), wire.Applications{"shop"}); err != nil || len(got) != 2 || shard.steps != 1 {
-		t.Errorf("got %d executions in %d steps and %v, want 2 in 1 step", len(got), shard.steps, err)
+	list := func(applications ...string) int {
+		l := listing{selection: history.Page{Limit: math.MaxInt32, States: math.MaxUint8, Applications: applications}}
+		l.collect(t.Context(), table)
+		return len(l.rows)
 	}
-	if got, err := table.list(t.Context(), nil); err != nil || len(got) != 6*shardhost.StepSize+2 {
-		t.Errorf("got %d executions of all applications and %v, want %d", len(got), err, 6*shardhost.StepSize+2)
+	if got := list("shop"); got != 2 || shard.steps != 2 {
+		t.Errorf("got %d executions in %d steps, want 2 in one step for the ledger and one for the history", got, shard.steps)
+	}
+	if got := list(); got != 6*shardhost.StepSize+2 {
+		t.Errorf("got %d executions of all applications, want %d", got, 6*shardhost.StepSize+2)
 	}
 	table.byApplication.remove(own)
 	if got := len(table.byApplication.ids); got != 1 {

@@ -16,7 +16,8 @@ func (t *Table) Check(report *invariant.Report) {
 		report.Equal(id, "whether it has a time of its end", r.Ended != 0, r.State.HasEnded())
 		report.Forbid(id, "has a summary but has not ended", r.Summary != nil && !r.State.HasEnded())
 		report.Forbid(id, "discards its messages but is not cancelled", r.purging && r.State != protocol.ExecutionCancelled)
-		if r.uncommitted > 0 {
+		report.Forbid(id, "is in the history but has been written", r.archived != nil && r.version > 0)
+		if r.uncommitted > 0 || r.archived != nil {
 			continue
 		}
 		report.Forbid(id, "has callbacks but no commit to wait for", len(r.onCommit) > 0)

@@ -135,7 +135,7 @@ func (t *Table) Tick() {
 	}
 	t.enforceDeadlines()
 	t.saveTimings()
-	t.expireSummaries()
+	t.retention.tick()
 }
 
 // NextDeadline returns when Tick must run next. Summaries may expire a few seconds late.

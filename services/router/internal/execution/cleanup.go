@@ -39,7 +39,7 @@ func (t *Table) keepsDeadLetters(r *run, name string) bool {
 	if r.purging {
 		return r.sparesDeadLetters() && t.mayHaveDeadLetters(r, name) && t.Stores.IsOnRemote(name)
 	}
-	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.keepsSkips(r)
+	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.retention.keepsSkips(r)
 	return (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
 }
 
@@ -149,12 +149,19 @@ func (t *Table) release(r *run) {
 		t.Ledger.UncacheRecord(e)
 	}
 	switch {
+	case len(r.queues) > 0 && r.archived != nil: // a worker is subscribed, and no event reports the end of the retention
+		if _, isKept := t.History.Find("", r.id); isKept {
+			t.checkLater(r, hintInterval)
+		} else {
+			t.forget(r)
+		}
 	case len(r.queues) > 0:
 	case isDiagnostic(r.id): // its id is never reused
 		t.forget(r)
 	default:
 		t.byApplication.remove(r)
 		delete(t.active, r.id)
+		t.retention.offer(r)
 	}
 }
 
@@ -172,11 +179,11 @@ func (t *Table) hasPendingDeletion(r *run) bool {
 }
 
 // hasHoldings reports whether the retry or DLQ shard may have state of r that is due for deletion.
-func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.summaries.hasExpiredSkips(r) }
+func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.retention.hasExpiredSkips(r) }
 
 // forgetHoldings deletes r's queues from the retry and DLQ shards.
 func (t *Table) forgetHoldings(r *run) {
-	purgesSkips := t.summaries.hasExpiredSkips(r)
+	purgesSkips := t.retention.hasExpiredSkips(r)
 	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging || purgesSkips, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
 	sparesDeadLetters := r.sparesDeadLetters()
 	if q.Purge && !sparesDeadLetters {
@@ -192,7 +199,7 @@ func (t *Table) forgetHoldings(r *run) {
 			return
 		}
 		if purgesSkips {
-			t.summaries.clearSkips(r, t.Clock.Now)
+			t.retention.clearSkips(r, t.Clock.Now)
 			r.SkippedUsage = wire.Usage{}
 		}
 		r.Elsewhere = false
@@ -240,6 +247,6 @@ func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
-	r.isDrained, r.isLocal = false, false
+	r.isDrained, r.isLocal, r.archived = false, false, nil
 	t.put(r)
 }

@@ -29,15 +29,15 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 				ss.add(r, wire.Usage{Memory: 10, Storage: 10}, new(clock.Tick))
 			}
 			var got []string
-			for s := ss.firstExcess(room, 0); s != nil; s = ss.firstExcess(room, 0) {
+			for s := ss.firstExcess(room, 0, false); s != nil; s = ss.firstExcess(room, 0, false) {
 				ss.evict(s)
 				got = append(got, s.execution())
 			}
 			if strings.Join(got, " ") != c.want {
 				t.Errorf("%s, with room %+v: got the evictions %v, want %q", name, room, got, c.want)
 			}
-			if s := ss.takeFreeable(int64(minRetention) - 1); s != nil {
-				t.Errorf("%s: got the free id %s, want none before %v", name, s.execution(), minRetention)
+			if s := ss.takeFreeable(int64(MinRetention) - 1); s != nil {
+				t.Errorf("%s: got the free id %s, want none before %v", name, s.execution(), MinRetention)
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func TestSummaries_FreeIDOnceAfterItsLastUse(t *testing.T) {
 	for i, c := range []struct {
 		now  int64
 		want *summary
-	}{{int64(minRetention), nil}, {int64(minRetention) + 1, s}, {int64(defaultRetention), nil}} {
+	}{{int64(MinRetention), nil}, {int64(MinRetention) + 1, s}, {int64(defaultRetention), nil}} {
 		if got := ss.takeFreeable(c.now); got != c.want {
 			t.Errorf("call %d: got %v, want %v", i, got, c.want)
 		}
@@ -65,8 +65,8 @@ func TestSummaries_FreeIDOnceAfterItsLastUse(t *testing.T) {
 }
 
 func TestMinRetention_OutlastsLateRequests(t *testing.T) {
-	if latest := requestValidity + clientwire.MaxClockSkew; minRetention <= latest {
-		t.Errorf("got a minimum retention of %v, want more than %v", minRetention, latest)
+	if latest := requestValidity + clientwire.MaxClockSkew; MinRetention <= latest {
+		t.Errorf("got a minimum retention of %v, want more than %v", MinRetention, latest)
 	}
 }
 
@@ -128,7 +128,8 @@ func TestSnapshot_ShowsMessageInHandoverOnce(t *testing.T) {
 }
 
 func TestTick_BusyLargeRunDelaysCheckByOneTick(t *testing.T) {
-	table := &Table{Clock: new(clock.Tick), summaries: summaries{isPruned: true}}
+	table := &Table{Clock: new(clock.Tick)}
+	table.retention = retention{table: table, isPruned: true}
 	small, large := &run{id: "small"}, &run{id: "large", queues: make(nameSet, shardhost.StepSize)}
 	table.touch(small)
 	for tick, want := range []bool{true, false} {

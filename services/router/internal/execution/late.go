@@ -26,7 +26,7 @@ func (t *Table) CheckLate(queueName string) (Progress, error) {
 	switch {
 	case r.State == "":
 		return Progress{}, protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has ended and its summary has expired, so the late message was not stored", r.id)
-	case r.State == protocol.ExecutionCancelled || r.discardsMessages():
+	case r.State == protocol.ExecutionCancelled || r.discardsMessages() || r.archived != nil:
 		return Progress{}, protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has ended for good (%s), so the late message was not stored", r.id, r.State)
 	}
 	p := Progress{AwaitsInput: r.Summary == nil && (!r.HasFinal || r.Final != nil), HasInnerJoins: len(r.Members) > 0}
@@ -39,7 +39,7 @@ func (t *Table) CheckLate(queueName string) (Progress, error) {
 // AddToSummary stages that a message has been dead-lettered after its execution has succeeded.
 func (t *Table) AddToSummary(queueName string, id protocol.MessageID, errorText string) {
 	r, route := t.lookup(scope.ExecutionOf(queueName)), scope.Template(queueName)
-	if r.Summary == nil {
+	if r.Summary == nil || r.archived != nil {
 		return
 	}
 	if r.ItemCounts == nil {

@@ -23,8 +23,8 @@ func (t *Table) cancel(r *run, q *wire.ExecutionRequest) error {
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
-		if !t.hasRoomForSummary(q.User) && !isDiagnostic(r.id) {
-			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
+		if err := t.retention.admit(r.id, q.User); err != nil {
+			return err
 		}
 		t.open(r, t.ownerOf(r, q.Sender))
 		r.User = q.User
@@ -39,7 +39,7 @@ func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cau
 	t.transition(r, protocol.ExecutionCancelled, reason, cause)
 	r.cancelledBy, r.Final, r.Elsewhere = actor, nil, r.Elsewhere || r.KeepsDeadLetters
 	r.KeepsDeadLetters = reason == protocol.EndDeadline && slices.ContainsFunc(r.queues, func(name string) bool { return t.mayHaveDeadLetters(r, name) })
-	t.summaries.update(r, t.Clock)
+	t.retention.update(r, t.Clock)
 	t.Ledger.Atomically(outcomeSize, func() {
 		t.reportOutcome(r, reason, cause)
 		t.put(r)
@@ -120,7 +120,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	if r.State != protocol.ExecutionFailed { // a cancellation can follow a failure
 		r.OnEnd = nil
 	}
-	t.retain(r, t.put(r))
+	t.retention.retain(r, t.put(r))
 	t.Shard.ForgetPause(r.id)
 }
 

@@ -21,13 +21,21 @@ func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (store
 		return stored, err
 	}
 	body, err := t.readPayload(ctx, &q, ledger.RecordInput)
+	if item := archivedItem(err); item != nil {
+		body, err = archiveReader{t}.input(ctx, item)
+	}
 	if err != nil {
 		return stored, err
 	}
+	return decodeStart(q.Execution, body)
+}
+
+// decodeStart decodes the body of an execution's ledger.RecordInput.
+func decodeStart(id string, body []byte) (stored clientwire.ExecutionStartRequest, _ error) {
 	if len(body) == 0 {
-		return stored, protocol.Errorf(protocol.CodeConflict, "execution %s has no stored input, because no start request created it: publish its input to a new execution", q.Execution)
+		return stored, protocol.Errorf(protocol.CodeConflict, "execution %s has no stored input, because no start request created it: publish its input to a new execution", id)
 	}
-	err = json.Unmarshal(body, &stored)
+	err := json.Unmarshal(body, &stored)
 	return stored, err
 }
 
@@ -80,12 +88,8 @@ func (t *Table) readPayload(ctx context.Context, q *wire.ExecutionRequest, kind 
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(id)
 		t.awaitCommit(r, func() {
-			if r.State == "" || r.keepsPayloads() && len(t.Ledger.RecordsOf(id, ledger.RecordInput)) == 0 {
-				refusal = payloadsExpired(id)
-			} else if kind == ledger.RecordOutput && r.Cause == causeDoubtfulResult {
-				refusal = protocol.Errorf(protocol.CodeNotFound, "execution %s has succeeded, but %s: rerun it", id, r.Cause)
-			}
-			if refusal = cmp.Or(t.checkOwner(r, q.Sender), refusal); refusal != nil {
+			isKept := r.State != "" && (!r.keepsPayloads() || len(t.Ledger.RecordsOf(id, ledger.RecordInput)) > 0)
+			if refusal = cmp.Or(t.checkRequest(r, q.Sender), checkPayload(r, kind, isKept)); refusal != nil {
 				done()
 				return
 			}
@@ -93,8 +97,8 @@ func (t *Table) readPayload(ctx context.Context, q *wire.ExecutionRequest, kind 
 				switch {
 				case err != nil:
 					refusal = err
-				case m == nil:
-					refusal = payloadsExpired(id)
+				case m == nil: // it has expired or moved during the read
+					refusal = cmp.Or(t.checkRequest(t.lookup(id), q.Sender), payloadsExpired(id))
 				default:
 					body = m.Body
 				}
@@ -105,6 +109,18 @@ func (t *Table) readPayload(ctx context.Context, q *wire.ExecutionRequest, kind 
 		return nil, err
 	}
 	return body, refusal
+}
+
+// checkPayload returns NOT_FOUND unless one of the retainedRecords of r can be read. isKept is false after their deletion.
+func checkPayload(r *run, kind ledger.RecordKind, isKept bool) error {
+	switch {
+	case !isKept:
+		return payloadsExpired(r.id)
+	case kind == ledger.RecordOutput && r.Cause == causeDoubtfulResult:
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s has succeeded, but %s: rerun it", r.id, r.Cause)
+	default:
+		return nil
+	}
 }
 
 // keepsPayloads reports whether r can have a result. It then has a record of its input, which is empty after a close.
@@ -124,7 +140,7 @@ func (t *Table) markDoubtfulResult(r *run) {
 
 func payloadsExpired(id string) error {
 	return protocol.Errorf(protocol.CodeNotFound, "the input and result of execution %s are not stored: check the id; "+
-		"they are deleted after the execution's retention, or earlier if its user's ended executions fill their share", id)
+		"they are deleted after the execution's retention, by `waybill execution prune`, or when room is short before `waybill mesh upgrade finalize`", id)
 }
 
 // rerun starts the execution id with the stored request of original, which can be in another shard.

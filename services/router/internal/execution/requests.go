@@ -3,12 +3,9 @@ package execution
 import (
 	"cmp"
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -30,10 +27,21 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	if err := t.identify(ctx, &q); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	status, err := t.apply(ctx, q)
+	if item := archivedItem(err); item != nil {
+		return archiveReader{t}.handle(ctx, &q, item)
+	}
+	return status, err
+}
+
+// apply is like Handle for an execution that is not in the history.
+func (t *Table) apply(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	if q.Start != nil {
 		s := t.parseStart(&q)
 		status, err := t.commitStart(ctx, q.Execution, s)
-		s.endSpan(err)
+		if archivedItem(err) == nil {
+			s.endSpan(err)
+		}
 		if err != nil || q.Minimal && status.State == protocol.ExecutionRunning {
 			return status, err
 		}
@@ -100,7 +108,7 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 	)
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(q.Execution)
-		if refusal = t.checkOwner(r, q.Sender); refusal != nil {
+		if refusal = t.checkRequest(r, q.Sender); refusal != nil {
 			done()
 			return
 		}
@@ -160,7 +168,7 @@ func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
 
 func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error) {
 	t.conclude(r, c)
-	if err := t.checkOwner(r, q.Sender); err != nil { // r may have started since observe has checked it
+	if err := t.checkRequest(r, q.Sender); err != nil { // r may have started or moved since observe has checked it
 		return view{}, err
 	}
 	switch {
@@ -201,7 +209,7 @@ func (t *Table) watch(r *run, q *wire.ExecutionRequest) <-chan struct{} {
 
 // addDetails adds r's settings, trace and timings to its status.
 func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
-	t.describeRetention(s, r)
+	t.retention.describe(s, r)
 	s.Deadline, s.RerunOf, s.TraceID, s.FinalRoute = timeOf(r.Deadline), r.RerunOf, r.TraceID, r.FinalRoute
 	if r.State == protocol.ExecutionCancelled {
 		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
@@ -213,33 +221,6 @@ func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 			route.HandlerMs = (time.Duration(timing.Micros) * time.Microsecond).Milliseconds()
 		}
 	}
-}
-
-// list returns the started executions of the given applications, or all if there are none.
-func (t *Table) list(ctx context.Context, applications wire.Applications) ([]listing, error) {
-	all := func(yield func(listing) bool) {
-		active := maps.Keys(t.active)
-		if len(applications) > 0 {
-			active = t.byApplication.of(applications)
-		}
-		for id := range active {
-			if r := t.active[id]; r != nil && (r.Summary == nil || !isDiagnostic(r.id)) && !yield(r.listed()) {
-				return
-			}
-		}
-		t.summaries.of(applications)(yield) // they come last, because an execution can end during the scan
-	}
-	byID := make(map[string]listing)
-	err := shardhost.Scan(ctx, t.exec, all, func(l listing) bool {
-		if l.State != "" {
-			byID[l.Execution] = l
-		}
-		return true
-	})
-	if err != nil {
-		return nil, err
-	}
-	return slices.Collect(maps.Values(byID)), nil
 }
 
 // exec is the shard's shardhost.Executor.

@@ -1,6 +1,7 @@
 package execution
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
@@ -14,7 +15,7 @@ const (
 	// maxExpiriesPerTick keeps the expiry of many summaries from delaying deliveries.
 	maxExpiriesPerTick = 4096
 	// memoryPerSummary estimates the bytes of memory of an element of summaries.
-	memoryPerSummary = 256
+	memoryPerSummary = 320
 	// evictionWarningInterval is the least time between two warnings of a shard about one user.
 	evictionWarningInterval = 10 * time.Minute
 )
@@ -23,99 +24,131 @@ const (
 // missing result means an empty one for as long as the input exists.
 var retainedRecords = []ledger.RecordKind{ledger.RecordInput, ledger.RecordOutput, ledger.RecordSignal}
 
+// retention keeps the executions that have a summary until their retention ends. The recent ones are in the ledger, and the
+// others move to the history. Until the mesh's format level allows that, they are evicted instead.
+type retention struct {
+	summaries
+
+	table    *Table
+	isMoving bool
+}
+
 // retain starts the retention of r, whose summary is a record of the given size. It waits for the commit, because the
 // result may be part of it.
-func (t *Table) retain(r *run, size int) {
+func (rt *retention) retain(r *run, size int) {
 	if isDiagnostic(r.id) {
 		return
 	}
 	r.afterCommit(func() {
 		own := wire.Usage{Memory: int64(size + len(r.id) + ledger.MemoryPerMetadata + memoryPerSummary), Storage: int64(size)}
-		t.summaries.add(r, own.Add(r.SkippedUsage).Add(t.Ledger.RecordUsage(r.id, retainedRecords...)), t.Clock)
+		rt.add(r, own.Add(r.SkippedUsage).Add(rt.table.Ledger.RecordUsage(r.id, retainedRecords...)), rt.table.Clock)
 	})
 }
 
-// hasRoomForSummary reports whether a user may create an execution that consists only of a summary.
-func (t *Table) hasRoomForSummary(user string) bool {
-	limit := 2 * t.SummaryBytes // evicted summaries stay for minRetention
-	if t.summaries.bytes <= limit {
-		return true
+// admit returns an error unless a user may cancel an execution that does not exist, which creates only a summary.
+func (rt *retention) admit(id, user string) error {
+	t := rt.table
+	if isDiagnostic(id) {
+		return nil
 	}
+	limit := 2 * t.SummaryBytes // evicted summaries stay for MinRetention
 	own := t.Ledger.AccountUsage(message.PublisherHash(user), t.Clock.Wall)
-	return user != "" && quota.MinimumShareRatio(own.Memory, t.summaries.bytes, limit) < 1
+	switch {
+	case t.History.IsEnabled():
+		return t.Stager.Admission.CheckRecord(user, 0)
+	case rt.bytes <= limit, user != "" && quota.MinimumShareRatio(own.Memory, rt.bytes, limit) < 1:
+		return nil
+	default:
+		return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", id, MinRetention)
+	}
 }
 
-// expireSummaries deletes the ended executions that are too old or exceed their user's share.
-func (t *Table) expireSummaries() {
-	ss := &t.summaries
-	for n := 0; n < maxExpiriesPerTick && !ss.isPruned; n++ {
-		s := ss.firstExcess(wire.Usage{Memory: t.SummaryBytes, Storage: t.Quota.ShardQuota().Storage / storageDivisor}, t.Clock.Now)
+// tick moves, evicts and deletes the summaries that are due.
+func (rt *retention) tick() {
+	t := rt.table
+	rt.moveExcess()
+	for n := 0; n < maxExpiriesPerTick && !rt.isPruned; n++ {
+		s := rt.firstExcess(rt.room(), t.Clock.Now, t.History.IsEnabled())
 		if s == nil {
 			break
 		}
-		if ss.evictSkips(s) {
+		if rt.evictSkips(s) {
 			t.touch(t.activate(t.lookup(s.execution())))
 			continue
 		}
-		t.warnOfEviction(s)
-		t.evict(s)
+		rt.warnOfEviction(s)
+		rt.deletePayloads(s)
 	}
 	for range maxExpiriesPerTick {
-		if key, ok := ss.evictions.TakeDue(t.Clock.Now); ok {
-			t.evict(key.get())
-		} else if s := ss.takeFreeable(t.Clock.Now); s != nil {
-			t.expire(s)
+		if key, ok := rt.evictions.TakeDue(t.Clock.Now); ok {
+			rt.deletePayloads(key.get())
+		} else if s := rt.takeFreeable(t.Clock.Now); s != nil {
+			rt.expire(s)
 		} else {
 			return
 		}
 	}
 }
 
-func (t *Table) evict(s *summary) {
-	t.summaries.evict(s)
+// room returns what the summaries in the ledger may use before they lose their skipped dead letters. That is nothing once the history
+// takes half of a quota, so that those are gone before new work is refused.
+func (rt *retention) room() wire.Usage {
+	t := rt.table
+	limit, used := t.Quota.ShardQuota(), t.History.Usage()
+	if _, isShort := quota.Exceeded(used.Add(used), limit); isShort {
+		return wire.Usage{Memory: 1}
+	}
+	return wire.Usage{Memory: t.SummaryBytes, Storage: limit.Storage / storageDivisor}
+}
+
+// deletePayloads evicts s, and deletes its input, its result and its skipped dead letters.
+func (rt *retention) deletePayloads(s *summary) {
+	t := rt.table
+	rt.evict(s)
 	t.Ledger.DeleteRecords(s.execution(), retainedRecords...)
 	if s.hasSkips {
 		t.touch(t.activate(t.lookup(s.execution())))
 	}
 }
 
-func (t *Table) warnOfEviction(s *summary) {
+func (rt *retention) warnOfEviction(s *summary) {
+	t := rt.table
 	if t.Clock.Now < s.share.nextWarning {
 		return
 	}
 	s.share.nextWarning = t.Clock.Now + int64(evictionWarningInterval)
-	t.Log.Warn("ended executions fill their user's share; deleting the oldest early (lower their retention, or add memory or storage)",
+	t.Log.Warn("ended executions fill their user's share; deleting the oldest early (run `waybill mesh upgrade finalize` to keep them on disk)",
 		"shard", t.Name(), "user", s.share.user, "execution", s.execution())
 }
 
 // expire frees the id of an evicted execution, or tries again later if some of its state remains.
-func (t *Table) expire(s *summary) {
-	id := s.execution()
-	r := t.active[id]
-	if r == nil { // it was released, so its record has nothing that isClean needs, and decoding that is slow
-		r = &run{id: id, Application: s.key.group.application}
-	}
+func (rt *retention) expire(s *summary) {
+	t, id := rt.table, s.execution()
+	// A released execution has nothing in its record that isClean needs, and decoding that is slow.
+	r := cmp.Or(t.active[id], &run{id: id, Application: s.key.group.application})
 	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id) {
-		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s.key})
+		rt.evicted.Add(expiry{t.Clock.Now + int64(MinRetention), s.key})
 		t.touch(t.activate(t.lookup(id)))
 		return
 	}
-	t.summaries.remove(s)
+	rt.remove(s)
 	t.forget(r)
 }
 
-// describeRetention sets the fields of r's status that depend on its retention.
-func (t *Table) describeRetention(status *protocol.ExecutionStatus, r *run) {
+// describe sets the fields of r's status that depend on its retention.
+func (rt *retention) describe(status *protocol.ExecutionStatus, r *run) {
+	t := rt.table
 	if r.Summary == nil {
 		status.CanRerun = r.StartDigest != ""
 		return
 	}
-	s := t.summaries.find(r) // nil until the summary is committed
-	if s != nil && (s.share == nil || r.StartDigest != "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordInput)) == 0) {
+	s := rt.find(r) // nil until the summary is committed, and after it has moved
+	if r.archived != nil && !r.archived.hasPayloads(r, t.nowMs()) ||
+		s != nil && (s.share == nil || r.StartDigest != "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordInput)) == 0) {
 		return
 	}
-	status.CanRerun, status.KeptUntil = r.StartDigest != "", timeOf(r.keptSince()).Add(r.retention())
-	if s != nil && t.Clock.Now < s.share.nextWarning && status.CanRerun {
+	status.CanRerun, status.KeptUntil = r.StartDigest != "", timeOf(r.keptUntil())
+	if s != nil && t.Clock.Now < s.share.nextWarning && status.CanRerun && !t.History.IsEnabled() {
 		status.Warnings = append(status.Warnings, "its user's ended executions fill their share, so its input and result may be deleted early")
 	}
 }

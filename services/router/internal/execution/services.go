@@ -17,7 +17,7 @@ import (
 )
 
 // requestValidity is how long a request to remove an execution's messages stays valid. With
-// clientwire.MaxClockSkew, it is less than minRetention.
+// clientwire.MaxClockSkew, it is less than MinRetention.
 const requestValidity = time.Minute
 
 // MaxDepthQueries is the capacity of Services.DepthSlots.

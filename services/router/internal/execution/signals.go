@@ -29,7 +29,7 @@ func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplica
 	if q.Signal == nil {
 		return false, nil
 	}
-	s := &signal.Signal{Execution: q.Execution, Name: q.Signal.Name, ID: q.Signal.ID, Value: q.Signal.Value, RequestID: q.RequestID}
+	s := signalOf(q)
 	if q.Signal.Replace {
 		if isReplaced, err := (&replacement{table: t, request: q, signal: s}).run(ctx); isReplaced || err != nil {
 			return false, err
@@ -37,7 +37,7 @@ func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplica
 	}
 	var duplicate bool // the shard can set it after ctx has ended
 	if err := t.commitChange(ctx, q, func(r *run) (err error) {
-		duplicate, err = t.stageSignal(r, s, q.Signal.Replace)
+		duplicate, err = t.stageSignal(r, t.Signals, s, q.Signal.Replace)
 		return err
 	}); err != nil {
 		return false, err
@@ -45,12 +45,16 @@ func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplica
 	return duplicate, nil
 }
 
+func signalOf(q *wire.ExecutionRequest) *signal.Signal {
+	return &signal.Signal{Execution: q.Execution, Name: q.Signal.Name, ID: q.Signal.ID, Value: q.Signal.Value, RequestID: q.RequestID}
+}
+
 // commitChange calls change with the execution of q, and returns its error once the execution's changes are committed.
 func (t *Table) commitChange(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error) error {
 	var refusal error
 	if err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(q.Execution)
-		if refusal = t.checkOwner(r, q.Sender); refusal == nil {
+		if refusal = t.checkRequest(r, q.Sender); refusal == nil {
 			refusal = change(r)
 		}
 		t.awaitCommit(r, done)
@@ -60,9 +64,10 @@ func (t *Table) commitChange(ctx context.Context, q *wire.ExecutionRequest, chan
 	return refusal
 }
 
-// stageSignal stages s for r, unless r has it already. A replacement that has found no failed message must be a repetition.
-func (t *Table) stageSignal(r *run, s *signal.Signal, isReplacement bool) (isDuplicate bool, _ error) {
-	isSent, isDuplicate, err := t.Signals.Find(s)
+// stageSignal stages s for r, unless it is among the known signals. A replacement that has found no failed message must be
+// a repetition.
+func (t *Table) stageSignal(r *run, known *signal.Table, s *signal.Signal, isReplacement bool) (isDuplicate bool, _ error) {
+	isSent, isDuplicate, err := known.Find(s)
 	switch {
 	case r.State == "":
 		return false, protocol.Errorf(protocol.CodeNotFound, "execution %s has never had a message, or its summary has expired, and %v was not stored: check the id", r.id, s)

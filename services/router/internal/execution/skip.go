@@ -51,7 +51,7 @@ func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
 		start := func() {
 			s := &skipper{table: t, run: t.lookup(q.Execution), request: q, done: done}
 			var first []*ledger.Entry
-			if refusal = t.checkOwner(s.run, q.Sender); refusal != nil {
+			if refusal = t.checkRequest(s.run, q.Sender); refusal != nil {
 				done()
 				return
 			}

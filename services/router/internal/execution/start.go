@@ -187,7 +187,10 @@ func (t *Table) commitStart(ctx context.Context, id string, s *start) (protocol.
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(id)
-		if refusal = t.create(r, s); refusal == nil {
+		if refusal = t.checkRequest(r, s.sender); refusal == nil {
+			refusal = t.create(r, s)
+		}
+		if refusal == nil {
 			status = r.minimalStatus()
 		}
 		t.awaitCommit(r, done)
@@ -200,9 +203,6 @@ func (t *Table) commitStart(ctx context.Context, id string, s *start) (protocol.
 
 // create stages a running execution with its input in one commit, unless s has already created it.
 func (t *Table) create(r *run, s *start) error {
-	if err := t.checkOwner(r, s.sender); err != nil {
-		return err
-	}
 	switch {
 	case r.StartDigest == s.digest, r.RerunOf != "" && r.RerunOf == s.request.RerunOf:
 		return nil

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// defaultRetention is how long an ended execution is kept, if there is room for it.
+	// defaultRetention is how long an ended execution is kept.
 	defaultRetention = 24 * time.Hour
-	// minRetention applies to the id even without room. It outlasts the execution's deduplication ids, repeated start
+	// MinRetention applies to the id even after an eviction or a prune. It outlasts the execution's deduplication ids, repeated start
 	// requests, and the requests that remove its messages, which must not affect a new execution with the same id.
-	minRetention = protocol.DedupWindow + 10*time.Second
-	// storageDivisor limits the ended executions to an eighth of the storage quota.
+	MinRetention = protocol.DedupWindow + 10*time.Second
+	// storageDivisor limits the summaries in the ledger to an eighth of the storage quota.
 	storageDivisor = 8
 )
 
@@ -32,16 +32,6 @@ func SummaryBytes(memoryLimit int64) int64 {
 	return min(cmp.Or(memoryLimit/16, most), most)
 }
 
-// listing holds the fields of an execution by which listings select and sort.
-type listing struct {
-	Execution   string
-	Application string
-	State       protocol.ExecutionState
-	started     int64
-}
-
-func (r *run) listed() listing { return listing{r.id, r.Application, r.State, r.Started} }
-
 // retention returns how long r is kept after its end.
 func (r *run) retention() time.Duration {
 	return cmp.Or(time.Duration(r.RetentionMs)*time.Millisecond, defaultRetention)
@@ -50,21 +40,25 @@ func (r *run) retention() time.Duration {
 // keptSince returns when the retention of r, which has a summary, has begun, in Unix milliseconds.
 func (r *run) keptSince() int64 { return max(r.Ended, r.Expired) }
 
-// summaries decides how long the executions that have a summary are kept. An execution counts toward its user's share
-// until it is evicted, because its retention has passed or the share is full. It then loses its input, result and
-// skipped dead letters, and its id as soon as minRetention allows. A full share loses all skipped dead letters first.
-// Times are clock.Clock values.
+// keptUntil returns when the retention of r, which has a summary, ends, in Unix milliseconds.
+func (r *run) keptUntil() int64 { return r.keptSince() + r.retention().Milliseconds() }
+
+// summaries indexes the summaries in the ledger. An execution counts toward its user's share until it moves to the history or
+// is evicted. It is evicted when its retention has passed, when it is pruned, or when the share is full and the mesh has no
+// history. It then loses its input, result and skipped dead letters, and its id as soon as MinRetention allows. A full share
+// loses all skipped dead letters first. Times are clock.Clock values.
 //
-// A busy shard has hundreds of thousands of summaries, so none is an object that the garbage collector must visit.
+// A busy shard can have hundreds of thousands of summaries, so none is an object that the garbage collector must visit.
 type summaries struct {
 	byApplication map[string]*summaryGroup // none is empty
 	shares        map[string]*share        // by user; none is empty
 	evictions     clock.Alarms[summaryKey] // the end of the retention of those in a share
 	evicted       clock.Timers[expiry]     // one for each of the others
-	usage         wire.Usage               // of all shares
-	bytes         int64                    // the memory of all summaries, including the evicted ones
-	added         int64                    // orders the summaries that have ended in the same millisecond
-	isPruned      bool                     // no share has grown since all were found to fit
+	lanes         lanes
+	usage         wire.Usage // of all shares
+	bytes         int64      // the memory of all summaries, including the evicted ones
+	added         int64      // orders the summaries that have ended in the same millisecond
+	isPruned      bool       // no share has grown since all were found to fit
 }
 
 // summaryGroup holds the summaries of one application, by execution.
@@ -94,14 +88,17 @@ type summary struct {
 	key     summaryKey
 	state   unique.Handle[protocol.ExecutionState]
 	started int64 // Unix milliseconds
+	ended   int64 // likewise; see run.keptSince
 
 	usage      wire.Usage
 	memory     int64      // its part of summaries.bytes once it is evicted
 	freeableAt int64      // when the id may be used again
 	share      *share     // nil once it is evicted
+	lane       *lane      // nil unless it can move to the history
 	skipUsage  wire.Usage // the part of usage that the skipped dead letters take
 	keepsSkips bool       // it is in share.withSkips
 	hasSkips   bool       // the DLQ shard may still hold the dead letters of skipped items
+	hasPurged  bool       // it has sent or will send requests that delete messages
 }
 
 func (s *summary) execution() string {
@@ -127,14 +124,14 @@ func (ss *summaries) find(r *run) *summary {
 }
 
 // of iterates over the summaries of the given applications, or all if there are none. They may change meanwhile.
-func (ss *summaries) of(applications []string) iter.Seq[listing] {
+func (ss *summaries) of(applications []string) iter.Seq[*summary] {
 	if len(applications) == 0 {
 		applications = slices.Collect(maps.Keys(ss.byApplication))
 	}
-	return func(yield func(listing) bool) {
+	return func(yield func(*summary) bool) {
 		for _, application := range applications {
 			for _, s := range cmp.Or(ss.byApplication[application], &summaryGroup{}).members.All() {
-				if !yield(listing{s.execution(), application, s.state.Value(), s.started}) {
+				if !yield(s) {
 					return
 				}
 			}
@@ -154,7 +151,7 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 		ss.shares[r.User] = &share{user: r.User}
 	}
 	key, sh := summaryKey{ss.byApplication[r.Application], packed.IDOf(r.id)}, ss.shares[r.User]
-	s := summary{key: key, started: r.Started, usage: usage, freeableAt: now.Now + int64(minRetention), share: sh}
+	s := summary{key: key, started: r.Started, usage: usage, freeableAt: now.Now + int64(MinRetention), share: sh}
 	ss.added++
 	position := r.keptSince()*int64(time.Millisecond) + ss.added%int64(time.Millisecond)
 	sh.order.Set(key, position)
@@ -173,6 +170,7 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 	if s == nil {
 		return
 	}
+	s.ended, s.hasPurged = r.keptSince(), r.State == protocol.ExecutionCancelled || r.ItemCounts[""][1] > 0
 	if s.state = unique.Make(r.State); s.share != nil {
 		age := now.Wall - r.keptSince()*int64(time.Millisecond)
 		ss.evictions.Set(s.key, now.Now+int64(r.retention())-age)
@@ -180,8 +178,8 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 }
 
 // firstExcess returns the oldest summary of the user that holds most, preferring those with skipped dead letters. It returns
-// nil if the summaries fit into room.
-func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
+// nil if the summaries fit into room. With onlySkips, it ignores the summaries that have none.
+func (ss *summaries) firstExcess(room wire.Usage, now int64, onlySkips bool) *summary {
 	_, isFull := quota.Exceeded(ss.usage, room)
 	if ss.isPruned = !isFull; ss.isPruned {
 		return nil
@@ -195,7 +193,11 @@ func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 		}
 	}
 	size, isFull := quota.Exceeded(total, room)
-	if !isFull {
+	if onlySkips {
+		evictable = slices.DeleteFunc(evictable, func(sh *share) bool { return sh.withSkips.Len() == 0 })
+		ss.isPruned = len(evictable) == 0
+	}
+	if !isFull || len(evictable) == 0 {
 		return nil
 	}
 	return slices.MaxFunc(evictable, func(a, b *share) int {
@@ -230,6 +232,12 @@ func (ss *summaries) evictSkips(s *summary) bool {
 
 // evict removes s from its share. takeFreeable returns it once its id may be freed.
 func (ss *summaries) evict(s *summary) {
+	ss.leaveShare(s)
+	ss.evicted.Add(expiry{s.freeableAt, s.key})
+}
+
+func (ss *summaries) leaveShare(s *summary) {
+	ss.lanes.remove(s)
 	ss.evictSkips(s)
 	s.memory = s.usage.Memory
 	ss.free(s, s.usage)
@@ -239,7 +247,6 @@ func (ss *summaries) evict(s *summary) {
 	}
 	s.share = nil
 	ss.evictions.Remove(s.key)
-	ss.evicted.Add(expiry{s.freeableAt, s.key})
 }
 
 // takeFreeable returns an evicted summary whose id may be freed, or nil. The caller must remove it, or add a new expiry.
@@ -269,10 +276,10 @@ func (ss *summaries) hasExpiredSkips(r *run) bool {
 // clearSkips records that deletion. The id stays in use until a delayed copy of the request has expired.
 func (ss *summaries) clearSkips(r *run, now int64) {
 	s := ss.find(r)
-	s.hasSkips, s.freeableAt = false, now+int64(minRetention)
+	s.hasSkips, s.freeableAt = false, now+int64(MinRetention)
 }
 
-// remove deletes an evicted summary that takeFreeable has returned.
+// remove deletes a summary that has left its share, and has no expiry.
 func (ss *summaries) remove(s *summary) {
 	ss.bytes -= s.memory
 	g := s.key.group

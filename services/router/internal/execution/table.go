@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -49,6 +50,7 @@ type Table struct {
 	Signals  *signal.Table
 	EndJobs  *endjob.Table
 	Room     *room.Scheduler
+	History  *history.Archive
 	Shard    Shard
 	Lease    shardenv.Lease
 	Services Services
@@ -59,12 +61,12 @@ type Table struct {
 	Users    shardenv.Users
 	// MaxRoutes limits the routes of each execution.
 	MaxRoutes int
-	// SummaryBytes limits the memory of the summaries.
+	// SummaryBytes limits the memory of the summaries in the ledger, beyond which their skipped dead letters are deleted.
 	SummaryBytes int64
 
-	// active holds the executions that have queues or have not ended. Any other exists only as a record in the ledger.
+	// active holds the executions that have queues or have not ended. Any other exists only in the ledger or the history.
 	active        map[string]*run
-	summaries     summaries
+	retention     retention
 	byApplication applicationIndex
 	checks        checks
 
@@ -111,8 +113,9 @@ type run struct {
 	checkState
 
 	id       string
-	queues   nameSet // they have state in the shard, in its ledger or on a remote broker
-	reserved nameSet // other queues that count as its routes; see Table.ReserveRoute
+	queues   nameSet   // they have state in the shard, in its ledger or on a remote broker
+	archived *archived // nil unless it is in the history
+	reserved nameSet   // other queues that count as its routes; see Table.ReserveRoute
 
 	version     uint64 // increases with each write of the record
 	uncommitted int
@@ -133,6 +136,7 @@ type run struct {
 
 // Open resumes the work of the shard's previous owner. It must be called after the messages are restored.
 func (t *Table) Open() {
+	t.retention.table = t
 	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // a table is opened once
 	for at := range t.Ledger.Queues() {
 		if at.OwnerState == nil { // otherwise the shard has tracked the queue while restoring its messages
@@ -167,7 +171,7 @@ func (t *Table) restore(r *run, size int) {
 	}
 	t.watchDeadline(r)
 	if r.Summary != nil {
-		t.retain(r, size)
+		t.retention.retain(r, size)
 		t.markDoubtfulResult(r)
 	}
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
@@ -175,8 +179,13 @@ func (t *Table) restore(r *run, size int) {
 		t.byApplication.add(r)
 		t.restoreReservations(r)
 		t.restoreSchedule(r)
+	} else {
+		t.retention.offer(r)
 	}
 }
+
+// SummaryUsage returns the memory and storage of the summaries in the ledger.
+func (t *Table) SummaryUsage() wire.Usage { return t.retention.usage }
 
 // Name returns the name of the shard. It is safe for concurrent use.
 func (t *Table) Name() string { return t.Ledger.Name() }
@@ -192,13 +201,16 @@ func (t *Table) lookup(id string) *run {
 	return t.load(id)
 }
 
-// load returns the committed state of an execution.
+// load returns the committed state of an execution, or its outline once its move to the history is staged.
 func (t *Table) load(id string) *run {
 	r := &run{id: id}
 	if value := t.Ledger.Metadata(wire.ExecutionKeyPrefix + id); value != nil {
 		if err := json.Unmarshal(value, &r.ExecutionRecord); err != nil {
 			t.Log.Error("failed to read execution record", "execution", id, "error", err)
 		}
+	}
+	if item, ok := t.History.Find("", id); ok && (r.State == "" || r.Started == item.Started) {
+		return outlineOf(&item)
 	}
 	r.purging = r.State == protocol.ExecutionCancelled
 	return r

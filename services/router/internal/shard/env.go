@@ -1,7 +1,9 @@
 package shard
 
 import (
+	"cmp"
 	"log/slog"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -88,4 +90,11 @@ func (s *Env) ShardSpare() wire.Usage {
 func (s *Env) ShardQuota() wire.Usage {
 	quota, shards := s.Limits.Tracker.Quotas(), int64(s.Leases.Total())
 	return wire.Usage{Memory: quota.Memory / shards, Storage: quota.Storage / shards}
+}
+
+// RecentRoom implements shardenv.Quota. It is small, because a failover replays and a listing scans what stays in the ledger.
+func (s *Env) RecentRoom() wire.Usage {
+	const memoryDivisor, storageFactor, quotaDivisor = 4, 4, 32
+	memory := max(1, s.SummaryBytes/memoryDivisor/int64(s.Leases.Total()))
+	return wire.Usage{Memory: memory, Storage: min(storageFactor*memory, cmp.Or(s.ShardQuota().Storage/quotaDivisor, math.MaxInt64))}
 }

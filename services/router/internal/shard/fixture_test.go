@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -49,7 +50,8 @@ type fixture struct {
 	tracer *tracing.Tracer
 	lastID byte
 
-	configure func(*Env) // applies from the next call of open; may be nil
+	configure func(*Env)   // applies from the next call of open; may be nil
+	gate      *format.Gate // likewise
 }
 
 // newFixture opens an empty shard that closes when the test ends. tracer may be nil.
@@ -111,7 +113,7 @@ func (f *fixture) open() {
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: service, Ledgers: 1, Instance: env.Instance, Lease: longTimeout, Memory: true,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
-			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service, 0), Name: name})
+			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service, 0), Name: name, Gate: f.gate})
 		},
 	})
 	f.must(env.Leases.Start(meshtest.Context(f.t)))

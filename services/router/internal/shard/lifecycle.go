@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -14,6 +15,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.ledger, sh.builtinStore = led, sh.env.Builtin.Open(led, sh)
 	sh.setTime(time.Now())
 	sh.wire()
+	sh.openHistory()
 	sh.joins.Open()
 	sh.signals.Open()
 	sh.onceKeys.Open()
@@ -97,6 +99,8 @@ func (sh *shard) Closed(_ error, tags []any) {
 	sh.stager.RefuseAll(tags)
 	sh.bindings.Waiters.FailWaiters()
 	sh.executions.Close()
+	sh.history.Close()
+	sh.env.Limits.SetHistory(&sh.historyUsage, wire.Usage{})
 	sh.remote.Stores.Close()
 	sh.receipts.Flush()
 	sh.tracker.Close()

@@ -29,7 +29,7 @@ func (o *Handle) Redriven(queue string, generations map[protocol.MessageID]uint3
 }
 
 func (sh *shard) wireResults() {
-	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, PerUser: sh.env.Limits.PerUser, Quota: sh.env}
+	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, PerUser: sh.env.Limits.PerUser, Quota: sh.env, History: &sh.history}
 	sh.finder = result.Finder{
 		Table: &sh.results, Stores: &sh.stores, Ledger: sh.ledger, Reader: &sh.reader, Handle: sh.handle, Pressure: &sh.pressure,
 	}

@@ -8,8 +8,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/inspect"
@@ -93,6 +95,9 @@ type shard struct {
 	stager    staging.Stager
 	admission staging.Admission
 	receipts  staging.Receipts
+
+	history      history.Archive
+	historyUsage wire.Usage // see limits.Enforcer.SetHistory
 
 	stalls    stall.Detector
 	inspector inspect.Inspector

@@ -191,3 +191,5 @@ func TestDeadline_SparesExecutionThatOnlyAwaitsItsOutcome(t *testing.T) {
 type storageQuota int64
 
 func (q storageQuota) ShardQuota() wire.Usage { return wire.Usage{Storage: int64(q)} }
+
+func (q storageQuota) RecentRoom() wire.Usage { return q.ShardQuota() }

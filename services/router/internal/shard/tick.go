@@ -70,6 +70,7 @@ func (sh *shard) newSteps() []step {
 		{run: sh.expirer.Tick, deadline: sh.expirer.NextDeadline},
 		{run: sh.keys.Tick},
 		{run: sh.results.Tick, deadline: sh.results.NextDeadline},
+		{run: sh.tickHistory, deadline: sh.nextHistoryExpiry},
 
 		// Decide which queues may deliver, and deliver.
 		{run: sh.room.Tick, deadline: sh.room.NextDeadline},

@@ -38,6 +38,8 @@ type Lease interface {
 type Quota interface {
 	// ShardQuota returns the memory and storage that one shard may use.
 	ShardQuota() wire.Usage
+	// RecentRoom returns what one shard's summaries may use before they move to the history. Its results may use the same.
+	RecentRoom() wire.Usage
 }
 
 // Targets locates the shards of the retry and DLQ services. *shard.Targets implements it.

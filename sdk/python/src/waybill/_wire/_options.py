@@ -99,7 +99,7 @@ class JobQueueOptions(_DeliveryOptions, total=False):
     """The seconds for which the result or error of a finished message is kept, which `Handle.result` requires. By
     default, none is kept. Observers cannot have it."""
     result_max_bytes: int
-    """Limits the total size of the kept results, from 1 MiB. The default is 256 MiB. It requires `result_ttl`."""
+    """Limits the total size of the kept results, from 1 MiB. The default is no limit. It requires `result_ttl`."""
 
 
 class _RouteOptions(TypedDict, total=False):

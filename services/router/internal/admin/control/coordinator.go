@@ -41,6 +41,7 @@ func (c *Coordinator) Serve(s *mesh.Service) error {
 		mesh.Handle(s, wire.OpQueuePause, c.pauseWith(VerbPause)),
 		mesh.Handle(s, wire.OpQueueResume, c.pauseWith(VerbResume)),
 		mesh.Handle(s, wire.OpQueuePurge, c.purge),
+		mesh.Handle(s, wire.OpPrune, c.prune),
 		mesh.Handle(s, wire.OpQueuePeek, c.peek),
 		mesh.Handle(s, wire.OpMessages, c.list),
 		mesh.Handle(s, wire.OpCancel, c.Cancel),
@@ -97,6 +98,25 @@ func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum 
 	}
 	if n := sum.Ready + sum.Delayed; err != nil && n > 0 {
 		err = incomplete(err, "the purge stopped after at least %d messages", n)
+	}
+	return sum, err
+}
+
+func (c *Coordinator) prune(ctx context.Context, r wire.PruneRequest) (sum wire.PruneReply, _ error) {
+	if r.OlderThanMs < 0 || r.OlderThanMs > protocol.MaxDurationMs {
+		return sum, protocol.Errorf(protocol.CodeInvalidArgs, "invalid older_than_ms %d, and nothing was deleted: must be from 0 to %d (one year)", r.OlderThanMs, protocol.MaxDurationMs)
+	}
+	if err := cmp.Or(r.Applications.Check(), shardhost.CheckActor(r.Actor)); err != nil {
+		return sum, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	replies, err := send[wire.PruneReply](ctx, c, wire.QueuesRequest{}, wire.VerbPrune, r)
+	for _, reply := range replies {
+		sum.Executions, sum.Results = sum.Executions+reply.Executions, sum.Results+reply.Results
+	}
+	if err != nil {
+		err = incomplete(err, "the deletion stopped after at least %d executions and results", sum.Executions+sum.Results)
 	}
 	return sum, err
 }

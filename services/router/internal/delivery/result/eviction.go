@@ -23,6 +23,9 @@ type holding struct {
 
 func (h *holding) isEmpty() bool { return h.usage.Memory == 0 }
 
+// has reports whether e, an element of byExpiry, has not been deleted.
+func (h *holding) has(e *ledger.Entry) bool { return h.queue.byID[e.ID] == e.Key }
+
 func (h *holding) firstDue() int64 { return h.byExpiry.first().Due }
 
 // holdingOf returns the holding for the result e, and creates it if needed.
@@ -37,26 +40,32 @@ func (r *queueResults) holdingOf(e *ledger.Entry) *holding {
 	return h
 }
 
-func (r *queueResults) largestHolding() *holding {
-	return slices.MaxFunc(r.holdings, func(a, b *holding) int { return cmp.Compare(a.usage.Storage, b.usage.Storage) })
+// largestHolding returns the holding of the user that has most storage, including that in archived.
+func (r *queueResults) largestHolding(archived map[uint32]int64) *holding {
+	return slices.MaxFunc(r.holdings, func(a, b *holding) int {
+		return cmp.Compare(a.usage.Storage+archived[a.owner], b.usage.Storage+archived[b.owner])
+	})
 }
 
 // deleteFirst evicts the result of h that expires first.
 func (t *Table) deleteFirst(h *holding) {
-	if e := h.byExpiry.pop(); h.queue.byID[e.ID] == e.Key {
+	if e := h.byExpiry.pop(); h.has(e) {
 		t.evict(h.queue, e)
 	}
 }
 
-// exceededQuota is quota.Exceeded for the results and their part of the quotas.
-func (t *Table) exceededQuota() (size func(wire.Usage) int64, ok bool) {
+// exceededRoom is quota.Exceeded for the results in the ledger and their room.
+func (t *Table) exceededRoom() (size func(wire.Usage) int64, ok bool) {
+	if t.History.IsEnabled() {
+		return quota.Exceeded(t.usage, t.Quota.RecentRoom())
+	}
 	return quota.Exceeded(wire.Usage{Memory: t.usage.Memory * quotaDivisor, Storage: t.usage.Storage * quotaDivisor}, t.Quota.ShardQuota())
 }
 
 // evictExcess evicts results until the rest fits the quotas. It takes from the user that holds most, and there from the
 // largest queues. It makes at most left deletions, and returns how many of those remain.
 func (t *Table) evictExcess(left int) int {
-	size, isFull := t.exceededQuota()
+	size, isFull := t.exceededRoom()
 	if !isFull {
 		return left
 	}
@@ -67,7 +76,7 @@ func (t *Table) evictExcess(left int) int {
 			before := size(h.usage)
 			t.deleteFirst(h)
 			u.total -= before - size(h.usage)
-			current, ok := t.exceededQuota()
+			current, ok := t.exceededRoom()
 			if isFull = ok; ok && current(t.usage) != size(t.usage) { // another user may hold most of the other resource
 				return t.evictExcess(left - 1)
 			}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -76,6 +77,8 @@ type lookup struct {
 	// loaded is the last entry whose payload was read, and payload is the result of that read.
 	loaded  *broker.Entry
 	payload []byte
+	// archived is set if inspect has found the result in the history.
+	archived *history.Item
 }
 
 // Status serves a Request. It must not be called on the shard's goroutine.
@@ -149,6 +152,9 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 		return protocol.MessageStatus{}, false, err
 	case refusal != nil, !isIndexed:
 		return local, false, refusal
+	case l.archived != nil:
+		local, err = l.Table.readArchived(ctx, l.archived)
+		return local, true, err
 	case local.State == protocol.MessageDead: // a redrive is confirmed before the message reaches the shard
 		switch s, err := l.Handle.FindElsewhere(ctx, true, l.FindRequest); {
 		case err != nil && l.Payload && l.payload == nil:
@@ -223,6 +229,11 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 	select {
 	case <-l.changed:
 	default:
+	}
+	if item, ok := l.Table.findArchived(l.Queue, l.MessageID); ok {
+		l.archived = &item
+		done(protocol.MessageStatus{}, nil)
+		return
 	}
 	result := l.Table.find(l.Queue, l.MessageID)
 	var e *broker.Entry

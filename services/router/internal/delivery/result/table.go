@@ -11,6 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -42,13 +43,15 @@ type Ledger interface {
 	Flush()
 }
 
-// Table indexes the results in one shard's ledger, and deletes them when they expire or exceed a limit. It must be used
-// on the shard's goroutine.
+// Table indexes the results in one shard's ledger, moves the older successes to the history, and deletes those that
+// expire or exceed result_max_bytes. Until the mesh's format level allows the history, it also evicts results when room is short.
+// It must be used on the shard's goroutine.
 type Table struct {
-	Clock  *clock.Tick
-	Ledger Ledger
-	Queues *queue.Table
-	Quota  shardenv.Quota
+	Clock   *clock.Tick
+	Ledger  Ledger
+	Queues  *queue.Table
+	Quota   shardenv.Quota
+	History *history.Archive
 	// PerUser is set on a mesh with authentication, where a result counts toward the user of its message.
 	PerUser bool
 
@@ -57,6 +60,7 @@ type Table struct {
 	uncommitted int   // results that are staged
 	nextSweep   int64 // Unix nanoseconds; 0 if there is no result
 	lastSweep   int64
+	isMoving    bool
 	horizons    horizons
 	watches     map[protocol.MessageID][]chan struct{}
 	scratch     message.Message // saves an allocation per result
@@ -193,11 +197,14 @@ func (t *Table) Committed(c *ledger.Commit) {
 	r := t.add(e)
 	t.notify(e.ID)
 	if q := t.Queues.Lookup(e.Queue.Name); q != nil && q.KeepsResults() {
-		for limit := cmp.Or(q.Policy.ResultMaxBytes, clientwire.DefaultResultMaxBytes); r.bytes > limit; {
-			t.deleteFirst(r.largestHolding())
+		if limit := q.Policy.ResultMaxBytes; limit > 0 || !t.History.IsEnabled() {
+			t.trim(e.Queue.Name, r, cmp.Or(limit, clientwire.DefaultResultMaxBytes))
 		}
 	}
 }
+
+// Usage returns the memory and storage of the results in the ledger.
+func (t *Table) Usage() wire.Usage { return t.usage }
 
 // add indexes a stored result, and returns the results of its queue. A success is final, even if the message runs again.
 // Any other result yields to a later one.
@@ -207,8 +214,11 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 		r = &queueResults{byID: make(map[protocol.MessageID]ledger.Key)}
 		t.byQueue[e.Queue.Name] = r
 	}
-	if old := t.lookUp(r, e.ID); old != nil && old.FinalState() == ledger.Acknowledged {
+	_, isArchived := t.findArchived(e.Queue.Name, e.ID)
+	if old := t.lookUp(r, e.ID); isArchived || old != nil && old.FinalState() == ledger.Acknowledged {
 		t.Ledger.DeleteResult(e)
+		r.holdingOf(e) // see trim
+		t.planSweep(t.Clock.Wall)
 		return r
 	} else if old != nil {
 		t.delete(r, old)
@@ -217,7 +227,7 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 	r.holdingOf(e).byExpiry.add(e)
 	t.count(r, e, 1)
 	t.planSweep(e.Due)
-	if _, isFull := t.exceededQuota(); isFull {
+	if _, isFull := t.exceededRoom(); isFull {
 		t.planSweep(t.Clock.Wall)
 	}
 	return r
@@ -281,13 +291,18 @@ func (t *Table) planSweep(at int64) {
 	t.nextSweep = min(cmp.Or(t.nextSweep, at), at)
 }
 
-// Tick deletes the expired results, and those that exceed the shard's share of a quota.
+// Tick deletes the expired results, and moves or evicts those that exceed their room.
 func (t *Table) Tick() {
 	if t.NextDeadline() > t.Clock.Now {
 		return
 	}
 	t.lastSweep, t.nextSweep = t.Clock.Wall, 0
-	left := t.evictExcess(maxPerSweep)
+	left := maxPerSweep
+	if t.History.IsEnabled() {
+		t.moveExcess()
+	} else {
+		left = t.evictExcess(left)
+	}
 	for name, r := range t.byQueue {
 		for _, h := range r.holdings {
 			for ; left > 0 && !h.isEmpty() && h.firstDue() <= t.Clock.Wall; left-- {

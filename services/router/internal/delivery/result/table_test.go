@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -38,8 +39,10 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) ShardQuota() wire.Usage { return f.quota }
 
+func (f *fixture) RecentRoom() wire.Usage { return f.quota }
+
 func (f *fixture) open() {
-	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, PerUser: true, Quota: f}
+	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, PerUser: true, Quota: f, History: new(history.Archive)}
 	f.table.Open(slices.Values(slices.Clone(f.stored)))
 }
 

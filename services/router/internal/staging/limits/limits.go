@@ -67,6 +67,7 @@ type Enforcer struct {
 
 	memoryLimit int64
 	reserve     storageReserve
+	history     historyUsage
 }
 
 // NewEnforcer returns an enforcer for a router that may use memoryLimit bytes.
@@ -129,7 +130,7 @@ func (e *Enforcer) QuotaRatio(u wire.Usage) float64 {
 // checkReserve returns QUOTA_EXCEEDED if the used fraction of the named quota has reached factor.
 func checkReserve(factor float64, name string, used float64) error {
 	if used >= factor {
-		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh uses %.0f%% of %s: start workers, discard dead letters, cancel executions, or raise the limit", 100*used, name)
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh uses %.0f%% of %s: start workers, discard dead letters, cancel executions, "+wire.PruneAdvice+", or raise the limit", 100*used, name)
 	}
 	return nil
 }
@@ -165,6 +166,7 @@ func (e *Enforcer) CheckSpare(held wire.Usage, queueBytes, n, size int64) error 
 func (e *Enforcer) Gauges(largest wire.Usage) map[string]float64 {
 	gauges := map[string]float64{}
 	gauges["memory_quota_ratio"], gauges["storage_quota_ratio"] = e.Tracker.Ratios(largest)
+	gauges["history_quota_ratio"] = e.QuotaRatio(wire.Usage{Memory: e.history.memory.Load(), Storage: e.history.storage.Load()})
 	if e.reserve.measured.Load() {
 		gauges["disk_available_bytes"] = float64(e.reserve.headroom.Load())
 	}

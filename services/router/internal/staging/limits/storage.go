@@ -35,7 +35,7 @@ func (s *storageReserve) admit(size int64) error {
 	if !s.measured.Load() || s.headroom.Add(-size-recordOverhead) > 0 {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeQuotaExceeded, "storage is full: the remaining %d MiB are reserved for draining the backlog; the message was not stored (start workers, or give NATS more storage; `waybill cluster status` names the node)", s.free.Load()>>20)
+	return protocol.Errorf(protocol.CodeQuotaExceeded, "storage is full: the remaining %d MiB are reserved for draining the backlog; the message was not stored (start workers, "+wire.PruneAdvice+", or give NATS more storage; `waybill cluster status` names the node)", s.free.Load()>>20)
 }
 
 // StorageOptions configures a StorageMonitor. The function fields and Log are required.
