@@ -92,7 +92,7 @@ type bounds struct {
 func (a *Archive) Open() {
 	a.stream, a.batches, a.nextExpiry = stream{a.Conn, layout.HistorySubject(a.Ledger.Name())}, make(map[uint32]*batch), math.MaxInt64
 	a.sizes = make(map[string]map[uint32]int64)
-	a.ctx, a.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // an archive is opened once
+	a.ctx, a.cancel = context.WithCancel(context.Background())
 	var all []descriptor
 	entries := 0
 	for key, value := range a.Ledger.AllMetadata() {
@@ -108,7 +108,8 @@ func (a *Archive) Open() {
 	a.index.reserve(entries)
 	for i := range all {
 		b := a.newBatch(&all[i])
-		if a.add(b, all[i].table); b.number == 0 {
+		a.add(b, all[i].table)
+		if b.number == 0 {
 			a.tombstones = append(a.tombstones, b)
 		}
 	}

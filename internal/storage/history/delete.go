@@ -56,10 +56,10 @@ func (a *Archive) Prune(applications wire.Applications, before int64, reserve ti
 		if b.firstEnd >= before || !applications.Covers(wire.Applications{b.Application}) {
 			continue
 		}
-		if left--; left < 0 {
-			p.HasMore = true
+		if p.HasMore = left == 0; p.HasMore {
 			break
 		}
+		left--
 		entries := a.tableOf(b).entries()
 		for i := range entries {
 			switch e := &entries[i]; {

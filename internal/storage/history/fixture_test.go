@@ -170,7 +170,8 @@ func entry(key string, hour int64) Entry {
 func (f *fixture) read(key string) (v Value, isTaken bool) {
 	f.t.Helper()
 	var item Item
-	if f.commit(func(a *Archive) { item, isTaken = a.Find("", key) }); isTaken {
+	f.commit(func(a *Archive) { item, isTaken = a.Find("", key) })
+	if isTaken {
 		must(f.t, f.archive.Read(meshtest.Context(f.t), []Item{item}, func(_ int, got Value) error {
 			v = got
 			return nil
@@ -182,17 +183,17 @@ func (f *fixture) read(key string) (v Value, isTaken bool) {
 // wantKeys checks which of the keys a to d are taken, and which of those have their value.
 func (f *fixture) wantKeys(taken, readable string) {
 	f.t.Helper()
-	var gotTaken, gotReadable string
+	var gotTaken, gotReadable []byte
 	for _, key := range []string{"a", "b", "c", "d"} {
 		v, isTaken := f.read(key)
 		if isTaken {
-			gotTaken += key
+			gotTaken = append(gotTaken, key...)
 		}
 		if string(v.Head) == "head of "+key {
-			gotReadable += key
+			gotReadable = append(gotReadable, key...)
 		}
 	}
-	if gotTaken != taken || gotReadable != readable {
+	if string(gotTaken) != taken || string(gotReadable) != readable {
 		f.t.Errorf("got the keys %q with the values %q, want %q with %q", gotTaken, gotReadable, taken, readable)
 	}
 }
@@ -202,7 +203,8 @@ func (f *fixture) messages() (all []jslog.Message) {
 	f.t.Helper()
 	for from := uint64(1); ; {
 		m, err := jslog.ReadNext(meshtest.Context(f.t), f.conn, layout.HistoryStream, from)
-		if must(f.t, err); m.Seq == 0 {
+		must(f.t, err)
+		if m.Seq == 0 {
 			return all
 		}
 		all, from = append(all, m), m.Seq+1

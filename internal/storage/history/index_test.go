@@ -12,7 +12,8 @@ func TestIndex_FindsAllBatchesWhileGrowingAndShrinking(t *testing.T) {
 	var x index
 	var live []slot
 	for step := range 2 * entries {
-		if x.reserve(1); step < entries {
+		x.reserve(1)
+		if step < entries {
 			live = append(live, slot{-random.Uint32N(2000), uint32(step + 1)}) // hashes repeat, and wrap around the table's end
 			x.add(live[step])
 		} else {

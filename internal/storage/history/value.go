@@ -2,10 +2,9 @@ package history
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 
-	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/zstd"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/storage/pbwire"
@@ -71,16 +70,15 @@ func pack(values [][]byte) [][]byte {
 	for _, v := range values {
 		all = pbwire.AppendPresent(all, 1, v)
 	}
-	return slices.Collect(slices.Chunk(s2.Encode(nil, all), maxPartBytes))
+	// Without concurrency, a codec has no goroutines and need not be closed. It fails only for invalid options.
+	encoder, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(maxValueBytes), zstd.WithLowerEncoderMem(true))
+	return slices.Collect(slices.Chunk(encoder.EncodeAll(all, nil), maxPartBytes))
 }
 
 // unpack reverses pack.
 func unpack(parts [][]byte) (values [][]byte, _ error) {
-	packed := slices.Concat(parts...)
-	if n, err := s2.DecodedLen(packed); err != nil || n > maxBatchBytes {
-		return nil, cmp.Or(err, errors.New("a history batch is too large"))
-	}
-	all, err := s2.Decode(nil, packed)
+	decoder, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBatchBytes)) // see pack
+	all, err := decoder.DecodeAll(slices.Concat(parts...), nil)
 	f := pbwire.NewReader(all)
 	for f.Next() {
 		values = append(values, f.Slice())

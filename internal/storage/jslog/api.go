@@ -121,7 +121,7 @@ func OldestStored(ctx context.Context, conn *nats.Conn, stream, name string) (ui
 	case state.First+uint64(state.Messages) > state.Last:
 		return state.First, nil
 	}
-	m, err := getMessage(ctx, conn, stream, map[string]any{"seq": 1, "next_by_subj": subject})
+	m, err := ReadNextOf(ctx, conn, stream, subject, 1)
 	return m.Seq, err
 }
 

@@ -296,7 +296,7 @@ func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) 
 // readFromLeader is like readSome but requests a single frame from the stream's leader.
 func (s *Log) readFromLeader(ctx context.Context, from uint64, f func(Frame) bool) (took int, last uint64, err error) {
 	frame, err := jswait.DuringTerm(ctx, &s.term, func(ctx context.Context) (Message, error) {
-		return getMessage(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+		return ReadNextOf(ctx, s.conn, s.stream, s.subject, from)
 	})
 	switch {
 	case err != nil || frame.Seq == 0:

@@ -99,7 +99,8 @@ func (s *shop) page(q wire.ExecutionsRequest) func() time.Duration {
 	return func() time.Duration {
 		began := time.Now()
 		page, err := admin.Executions(s.b.Context(), s.conn, q)
-		if check(s.b, err); len(page.Executions) != q.Limit {
+		check(s.b, err)
+		if len(page.Executions) != q.Limit {
 			s.b.Fatalf("got %d runs, want %d", len(page.Executions), q.Limit)
 		}
 		return time.Since(began)

@@ -137,7 +137,8 @@ func TestRetention_RefusesNewRunsUntilPruned(t *testing.T) {
 	requireNoError(t, err)
 	defer reply.Body.Close()
 	var pruned map[string]any
-	if requireNoError(t, json.NewDecoder(reply.Body).Decode(&pruned)); pruned["executions"] != 0.0 {
+	requireNoError(t, json.NewDecoder(reply.Body).Decode(&pruned))
+	if pruned["executions"] != 0.0 {
 		t.Errorf("another application: got %v, want no executions", pruned)
 	}
 	if got, want := s.cli("execution", "prune", "--application", "shop", "--older-than", "0s"), fmt.Sprintf("pruned %d executions", n); !strings.Contains(got, want) {

@@ -16,77 +16,77 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
-// lanes holds the summaries that can move to the history. Those of one lane can share a batch, which then expires soon after
+// cohorts holds the summaries that can move to the history. Those of one cohort can share a batch, which then expires soon after
 // its first execution.
-type lanes struct {
-	byKey map[laneKey]*lane // none is empty
+type cohorts struct {
+	byKey map[cohortKey]*cohort // none is empty
 	usage wire.Usage
 }
 
-type laneKey struct {
+type cohortKey struct {
 	user, application string
 	retention         time.Duration
 }
 
-type lane struct {
-	laneKey
+type cohort struct {
+	cohortKey
 
 	order clock.Alarms[summaryKey] // by their end
 	usage wire.Usage
 }
 
-func (ls *lanes) add(s *summary, key laneKey) {
+func (ls *cohorts) add(s *summary, key cohortKey) {
 	if ls.byKey == nil {
-		ls.byKey = make(map[laneKey]*lane)
+		ls.byKey = make(map[cohortKey]*cohort)
 	}
 	if ls.byKey[key] == nil {
-		ls.byKey[key] = &lane{laneKey: key}
+		ls.byKey[key] = &cohort{cohortKey: key}
 	}
-	s.lane = ls.byKey[key]
-	s.lane.order.Set(s.key, s.ended)
-	s.lane.usage, ls.usage = s.lane.usage.Add(s.usage), ls.usage.Add(s.usage)
+	s.cohort = ls.byKey[key]
+	s.cohort.order.Set(s.key, s.ended)
+	s.cohort.usage, ls.usage = s.cohort.usage.Add(s.usage), ls.usage.Add(s.usage)
 }
 
-// remove takes s out of its lane, if it is in one.
-func (ls *lanes) remove(s *summary) {
-	l, freed := s.lane, wire.Usage{Memory: -s.usage.Memory, Storage: -s.usage.Storage}
+// remove takes s out of its cohort, if it is in one.
+func (ls *cohorts) remove(s *summary) {
+	l, freed := s.cohort, wire.Usage{Memory: -s.usage.Memory, Storage: -s.usage.Storage}
 	if l == nil {
 		return
 	}
 	l.order.Remove(s.key)
-	s.lane, l.usage, ls.usage = nil, l.usage.Add(freed), ls.usage.Add(freed)
+	s.cohort, l.usage, ls.usage = nil, l.usage.Add(freed), ls.usage.Add(freed)
 	if l.order.Len() == 0 {
-		delete(ls.byKey, l.laneKey)
+		delete(ls.byKey, l.cohortKey)
 	}
 }
 
 // offer lets r, which is not active, move to the history, unless it can still change. A failed execution can be cancelled, and
 // dead letters are deleted with their summary or by a cancellation.
 func (rt *retention) offer(r *run) {
-	if s := rt.find(r); s != nil && s.share != nil && s.lane == nil && !s.hasSkips && !r.KeepsDeadLetters && r.State != protocol.ExecutionFailed {
-		rt.lanes.add(s, laneKey{r.User, r.Application, r.retention()})
+	if s := rt.find(r); s != nil && s.share != nil && s.cohort == nil && !s.hasSkips && !r.KeepsDeadLetters && r.State != protocol.ExecutionFailed {
+		rt.cohorts.add(s, cohortKey{r.User, r.Application, r.retention()})
 	}
 }
 
-// moveExcess starts to move the oldest summaries of the largest lane, if the lanes exceed their room.
+// moveExcess starts to move the oldest summaries of the largest cohort, if the cohorts exceed their room.
 func (rt *retention) moveExcess() {
 	t := rt.table
-	if rt.isMoving || len(rt.lanes.byKey) == 0 {
+	if rt.isMoving || len(rt.cohorts.byKey) == 0 {
 		return
 	}
 	room := t.Quota.RecentRoom()
-	size, isFull := quota.Exceeded(rt.lanes.usage, room)
+	size, isFull := quota.Exceeded(rt.cohorts.usage, room)
 	if !isFull || !t.History.IsEnabled() {
 		return
 	}
-	l := slices.MaxFunc(slices.Collect(maps.Values(rt.lanes.byKey)), func(a, b *lane) int { return cmp.Compare(size(a.usage), size(b.usage)) })
-	m := &move{retention: rt, Move: history.Move{Group: history.Group{Application: l.application, Owner: message.PublisherHash(l.user)}}}
-	for l.order.Len() > 0 && 2*size(rt.lanes.usage) > size(room) { // clients are still reading the newest
+	l := slices.MaxFunc(slices.Collect(maps.Values(rt.cohorts.byKey)), func(a, b *cohort) int { return cmp.Compare(size(a.usage), size(b.usage)) })
+	m := &move{retention: rt, Application: l.application, Owner: message.PublisherHash(l.user)}
+	for l.order.Len() > 0 && 2*size(rt.cohorts.usage) > size(room) { // clients are still reading the newest
 		s := l.order.First().get()
 		if !m.add(s, l.retention) {
 			break
 		}
-		rt.lanes.remove(s)
+		rt.cohorts.remove(s)
 	}
 	if len(m.items) > 0 {
 		rt.isMoving, m.Release, m.Done = true, m.release, func() { rt.isMoving = false }
@@ -110,7 +110,7 @@ type moveItem struct {
 // add adds s unless it must stay in the ledger. It returns false if the batch is full.
 func (m *move) add(s *summary, retention time.Duration) bool {
 	t, id := m.retention.table, s.execution()
-	var records []*ledger.Entry
+	records := make([]*ledger.Entry, 0, len(retainedRecords))
 	for _, kind := range retainedRecords {
 		records = append(records, t.Ledger.RecordsOf(id, kind)...)
 	}

@@ -54,7 +54,7 @@ type summaries struct {
 	shares        map[string]*share        // by user; none is empty
 	evictions     clock.Alarms[summaryKey] // the end of the retention of those in a share
 	evicted       clock.Timers[expiry]     // one for each of the others
-	lanes         lanes
+	cohorts       cohorts
 	usage         wire.Usage // of all shares
 	bytes         int64      // the memory of all summaries, including the evicted ones
 	added         int64      // orders the summaries that have ended in the same millisecond
@@ -94,7 +94,7 @@ type summary struct {
 	memory     int64      // its part of summaries.bytes once it is evicted
 	freeableAt int64      // when the id may be used again
 	share      *share     // nil once it is evicted
-	lane       *lane      // nil unless it can move to the history
+	cohort     *cohort    // nil unless it can move to the history
 	skipUsage  wire.Usage // the part of usage that the skipped dead letters take
 	keepsSkips bool       // it is in share.withSkips
 	hasSkips   bool       // the DLQ shard may still hold the dead letters of skipped items
@@ -237,7 +237,7 @@ func (ss *summaries) evict(s *summary) {
 }
 
 func (ss *summaries) leaveShare(s *summary) {
-	ss.lanes.remove(s)
+	ss.cohorts.remove(s)
 	ss.evictSkips(s)
 	s.memory = s.usage.Memory
 	ss.free(s, s.usage)

@@ -209,8 +209,8 @@ func (t *Table) load(id string) *run {
 			t.Log.Error("failed to read execution record", "execution", id, "error", err)
 		}
 	}
-	if item, ok := t.History.Find("", id); ok && (r.State == "" || r.Started == item.Started) {
-		return outlineOf(&item)
+	if moved, ok := t.History.Find("", id); ok && (r.State == "" || r.Started == moved.Started) {
+		return outlineOf(&moved)
 	}
 	r.purging = r.State == protocol.ExecutionCancelled
 	return r

@@ -10,7 +10,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -85,8 +84,8 @@ func TestHistory_ServesRequestsLikeTheLedger(t *testing.T) {
 		f.wantCode(wire.ExecutionRequest{Execution: runID, Skip: []protocol.MessageID{{1}}}, protocol.CodeConflict)
 		f.wantClosed()
 		f.run(func(sh *shard) {
-			stranger := &wire.User{Name: "till", Restrictions: wire.Restrictions{Applications: []string{"till"}}}
-			shardtest.Equal(t, "another application", protocol.CodeOf(sh.executions.CheckOwner(runID, stranger)), protocol.CodeForbidden)
+			other := &wire.User{Name: "till", Restrictions: wire.Restrictions{Applications: []string{"till"}}}
+			shardtest.Equal(t, "another application", protocol.CodeOf(sh.executions.CheckOwner(runID, other)), protocol.CodeForbidden)
 		})
 		f.reopen()
 	}
@@ -154,7 +153,8 @@ func TestList_MergesActiveAndArchivedExecutions(t *testing.T) {
 			}
 			hasMore = page.More
 		}
-		if slices.Sort(ids); !slices.IsSorted(keys) || !slices.Equal(ids, []string{"a cancelled", "b cancelled", runID + " open", "z cancelled"}) {
+		slices.Sort(ids)
+		if !slices.IsSorted(keys) || !slices.Equal(ids, []string{"a cancelled", "b cancelled", runID + " open", "z cancelled"}) {
 			t.Errorf("newest %t: got %v with the keys %v, want all four in order", isNewest, ids, keys)
 		}
 	}
@@ -187,9 +187,9 @@ func TestHistory_KeepsSuccessesOfMessages(t *testing.T) {
 	f.storeResults(2, 1, ledger.Discarded) // a success is final
 	f.reopen()
 	for id, want := range map[byte]string{1: "cancelled []", 2: "succeeded [2]", 21: "succeeded [21]"} {
-		s, err := f.Finder().Status(meshtest.Context(t), result.Request{FindRequest: shardhost.FindRequest{Queue: resultQueue, MessageID: protocol.MessageID{id}}})
+		s, err := f.Finder().Status(meshtest.Context(t), result.Request{Queue: resultQueue, MessageID: protocol.MessageID{id}})
 		f.must(err)
-		shardtest.Equal(t, "status", fmt.Sprint(s.State, " ", []byte(s.Result)), want)
+		shardtest.Equal(t, "status", fmt.Sprint(s.State, " ", s.Result), want)
 	}
 	for olderThan, want := range []int64{0, 21} {
 		got, err := f.Prune(meshtest.Context(t), wire.PruneRequest{OlderThanMs: int64(1-olderThan) * time.Minute.Milliseconds()})
