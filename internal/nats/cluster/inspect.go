@@ -36,6 +36,8 @@ const (
 	idleTimeout = 100 * time.Millisecond
 	// layoutInterval limits a read of the layout, and is the time between such reads.
 	layoutInterval = time.Second
+	// historyInterval is the time between the reads that look only for layout.HistoryStream.
+	historyInterval = 5 * time.Second
 	// registryTimeout allows for a busy machine. A registry reports the status within about 2 s.
 	registryTimeout = 8 * time.Second
 )
@@ -48,6 +50,7 @@ type Inspector struct {
 	nc *nats.Conn
 	// record is the mesh's layout, or nil. It is cached because it cannot be read without a quorum.
 	record atomic.Pointer[layout.Record]
+	readAt atomic.Pointer[time.Time] // the last attempt to read it
 }
 
 // NewInspector returns an Inspector for the mesh in the account of nc.
@@ -60,12 +63,17 @@ func (i *Inspector) Prepare(ctx context.Context) {
 	}
 }
 
-// layout returns the mesh's layout as far as it is known. It is final once all services have started.
+// layout returns the mesh's layout as far as it is known. Once all services have started, only the history can be added.
 func (i *Inspector) layout(ctx context.Context) *layout.Record {
+	timeout := layoutInterval
 	if r := i.record.Load(); r != nil && len(unstartedServices(r)) == 0 {
-		return r
+		if slices.Contains(r.Created, layout.HistoryStream) || time.Since(*i.readAt.Load()) < historyInterval {
+			return r
+		}
+		timeout /= 2 // without a quorum, the read only delays the status
 	}
-	ctx, cancel := context.WithTimeout(ctx, layoutInterval)
+	i.readAt.Store(new(time.Now()))
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if r, err := layout.Read(ctx, i.nc); err == nil {
 		i.record.Store(r)
