@@ -51,8 +51,8 @@ func (q *ExecutionsRequest) ParseAfter() (execution string, started time.Time, _
 type PruneRequest struct {
 	// Applications selects the executions of these applications, and the results in their queues. The default is all.
 	Applications Applications `json:"applications,omitempty" audit:"applications"`
-	// OlderThanMs spares what has ended more recently.
-	OlderThanMs int64  `json:"older_than_ms" audit:"older_than_ms,always"`
+	// OlderThanMs spares what has ended more recently. It must be positive, so that an empty request deletes nothing.
+	OlderThanMs int64  `json:"older_than_ms" audit:"older_than_ms"`
 	Actor       string `json:"actor,omitempty"`
 }
 

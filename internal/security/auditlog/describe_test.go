@@ -42,7 +42,7 @@ var samples = map[string]struct {
 	wire.OpQueuePause.Subject:    {wire.QueuePauseRequest{Topic: "t"}, wire.QueuePauseReply{Queues: 2, Changed: 1}, "topic=t", "queues=2 changed=1"},
 	wire.OpQueueResume.Subject:   {wire.QueuePauseRequest{Queue: "q"}, wire.QueuePauseReply{Queues: 1}, "queue=q", "queues=1 changed=0"},
 	wire.OpQueuePurge.Subject:    {wire.QueuePurgeRequest{Execution: "e", Delayed: true}, wire.QueuePurgeReply{Queues: 1, Delayed: 2}, "execution=e delayed=true", "queues=1 ready=0 delayed=2"},
-	wire.OpPrune.Subject:         {wire.PruneRequest{Applications: wire.Applications{"shop"}}, wire.PruneReply{Results: 2}, "applications=[shop] older_than_ms=0", "executions=0 results=2"},
+	wire.OpPrune.Subject:         {wire.PruneRequest{Applications: wire.Applications{"shop"}, OlderThanMs: 5}, wire.PruneReply{Results: 2}, "applications=[shop] older_than_ms=5", "executions=0 results=2"},
 	wire.OpCancel.Subject:        {wire.CancelRequest{MessageID: "m"}, wire.CancelReply{Running: 1}, "message=m", "running=1"},
 	wire.OpMessageCancel.Subject: {clientwire.MessageCancelRequest{Handle: "h"}, protocol.MessageStatus{Result: []byte(secret)}, "message=h", ""},
 	wire.OpTaskRedrive.Subject: {

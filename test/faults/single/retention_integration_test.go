@@ -130,7 +130,7 @@ func TestRetention_RefusesNewRunsUntilPruned(t *testing.T) {
 	requireNoError(t, s.run(0))
 	harness.Await(t, "the alert's threshold is reached", func() bool { return s.Metric("waybill_history_quota_ratio") > 0.5 })
 
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.HTTP+"/api/v1/executions/prune", strings.NewReader(`{"applications":["till"],"older_than_ms":0}`))
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.HTTP+"/api/v1/executions/prune", strings.NewReader(`{"applications":["till"],"older_than_ms":1}`))
 	requireNoError(t, err)
 	request.Header.Set("Content-Type", "application/json")
 	reply, err := http.DefaultClient.Do(request)

@@ -91,6 +91,7 @@ func (x *appData) bodies() (all []string) {
 	for _, selection := range x.selections() {
 		for _, form := range []string{
 			`{%s}`, `{"selector":{%s}}`, `{"all":true,"selector":{%s}}`, `{"kind":"discard","all":true,"selector":{%s}}`, `{"payload":"e30=",%s}`, `{"state":"dead",%s}`,
+			`{"older_than_ms":1,%s}`,
 		} {
 			all = append(all, strings.Replace(fmt.Sprintf(form, selection), ",}", "}", 1))
 		}
@@ -99,7 +100,7 @@ func (x *appData) bodies() (all []string) {
 }
 
 var (
-	nonzeroCount = regexp.MustCompile(`"(count|done|dead|delayed|changed|queues|total)":[1-9]`)
+	nonzeroCount = regexp.MustCompile(`"(count|done|executions|results|dead|delayed|changed|queues|total)":[1-9]`)
 	// notData matches the selector of a task that the user has started, and the number of a service's shards.
 	notData = regexp.MustCompile(`"selector":\{[^{}]*"applications":\["shop","till"\]\}|"shards":\[[^]]*\],"total":\d+`)
 )
@@ -294,4 +295,6 @@ func administerOwnApplication(t *testing.T, c conn, shop, till *appData) {
 	want("cancelled", request[protocol.ExecutionStatus](t, c, clientwire.SubjectExecutionCancel+till.run, protocol.Empty{}).State, protocol.ExecutionCancelled)
 	want("released", request[wire.DelayedOpReply](t, c, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Queue: till.jobs}).Count, 1)
 	want("runs after their end", runs(wire.ExecutionsRequest{}), []string{shop.run, till.run})
+	prune := wire.PruneRequest{Applications: wire.Applications{"till"}, OlderThanMs: 1}
+	meshtest.Eventually(t, "the cancelled run is pruned", func() bool { return request[wire.PruneReply](t, c, wire.OpPrune.Subject, prune).Executions == 1 })
 }

@@ -26,7 +26,7 @@ func (c *executionPruneCmd) Run(a *app) error {
 	if err := c.confirm(a, deletion{action: "Delete the finished executions and kept results of " + of + " that are older than " + c.OlderThan.String()}); err != nil {
 		return err
 	}
-	q := wire.PruneRequest{Applications: c.Application, OlderThanMs: c.OlderThan.Milliseconds(), Actor: actorName()}
+	q := wire.PruneRequest{Applications: c.Application, OlderThanMs: max(1, c.OlderThan.Milliseconds()), Actor: actorName()}
 	return requestAndShow(a, longTimeout, admin.Prune, q, func(a *app, reply *wire.PruneReply) {
 		a.printf("pruned %s and %s", plural(reply.Executions, "execution", "executions"), plural(reply.Results, "result", "results"))
 	})

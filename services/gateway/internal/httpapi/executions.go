@@ -64,7 +64,7 @@ type skipInput struct {
 // PruneSelection is the body of a request that deletes finished executions and kept results.
 type PruneSelection struct {
 	Applications []string `json:"applications,omitempty" maxItems:"64" doc:"Delete the executions of these applications, and the results in their queues. The default is all that the user may change."`
-	OlderThanMs  int64    `json:"older_than_ms" minimum:"0" doc:"Delete only what has ended at least this long ago."`
+	OlderThanMs  int64    `json:"older_than_ms" minimum:"1" doc:"Delete only what has ended at least this long ago."`
 }
 
 type pruneInput struct{ Body PruneSelection }

@@ -103,8 +103,8 @@ func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum 
 }
 
 func (c *Coordinator) prune(ctx context.Context, r wire.PruneRequest) (sum wire.PruneReply, _ error) {
-	if r.OlderThanMs < 0 || r.OlderThanMs > protocol.MaxDurationMs {
-		return sum, protocol.Errorf(protocol.CodeInvalidArgs, "invalid older_than_ms %d, and nothing was deleted: must be from 0 to %d (one year)", r.OlderThanMs, protocol.MaxDurationMs)
+	if r.OlderThanMs < 1 || r.OlderThanMs > protocol.MaxDurationMs {
+		return sum, protocol.Errorf(protocol.CodeInvalidArgs, "invalid older_than_ms %d, and nothing was deleted: must be from 1 to %d (one year)", r.OlderThanMs, protocol.MaxDurationMs)
 	}
 	if err := cmp.Or(r.Applications.Check(), shardhost.CheckActor(r.Actor)); err != nil {
 		return sum, err
