@@ -43,6 +43,22 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 	}
 }
 
+func TestSummaries_EvictOnlySkipsWithHistory(t *testing.T) {
+	var ss summaries
+	usage, room := wire.Usage{Memory: 10}, wire.Usage{Memory: 1}
+	for _, id := range []string{"a1", "a2", "a3"} {
+		ss.add(&run{id: id, User: "a"}, usage, new(clock.Tick))
+	}
+	skipping := &run{id: "b1", User: "b", Ended: 1, ItemCounts: map[string][2]int64{"": {0, 1}}, SkippedUsage: usage}
+	ss.add(skipping, usage, new(clock.Tick))
+	if s := ss.firstExcess(room, 0, true); s == nil || s.execution() != "b1" || !ss.evictSkips(s) {
+		t.Fatalf("got %+v, want the skipped dead letters of b1", s)
+	}
+	if s := ss.firstExcess(room, 0, true); s != nil {
+		t.Errorf("got %s after the skipped dead letters, want no further eviction", s.execution())
+	}
+}
+
 func TestSummaries_FreeIDOnceAfterItsLastUse(t *testing.T) {
 	var ss summaries
 	r := &run{id: "a", Application: "shop"}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -89,6 +90,22 @@ func TestHistory_ServesRequestsLikeTheLedger(t *testing.T) {
 		})
 		f.reopen()
 	}
+}
+
+func TestHistory_StartsOnlyAfterFinalizing(t *testing.T) {
+	t.Parallel()
+	f := newHistoryFixture(t)
+	f.gate.Set(format.Oldest)
+	f.wantState(cancelAndWait, protocol.ExecutionCancelled)
+	f.reopen()
+	f.tickAfter(time.Second)
+	f.awaitHistory(0)
+	if record, err := layout.Read(meshtest.Context(t), f.conn); err != nil || record.Services["router"].History {
+		t.Fatalf("got %+v and %v, want a mesh without the history's stream", record, err)
+	}
+	f.gate.Set(format.Newest)
+	f.awaitHistory(1)
+	f.wantState(getStatus, protocol.ExecutionCancelled)
 }
 
 func TestHistory_ExpiryFreesIDOfSubscribedExecution(t *testing.T) {
