@@ -107,7 +107,7 @@ var outageQueries = map[string]string{
 var notQueries = regexp.MustCompile(`^(up|init|nats|demo|pub .*|work|observe|call|relay|backup|restore|` +
 	`config (check|diff|apply|rollback|schema)|user (limits|permissions)|mesh (diagnose|upgrade finalize)|cluster verify|` +
 	`broker (drain|retire|capabilities)|observer match|execution (start|result|skip|signal|rerun|close)|` +
-	`.* (add|cancel|define|discard|edit|expire|pause|purge|redrive|release|remove|resume|rm|rotate|wait))$`)
+	`.* (add|cancel|define|discard|edit|expire|pause|prune|purge|redrive|release|remove|resume|rm|rotate|wait))$`)
 
 var (
 	// waitingQueries matches the queries that wait for seconds for a missing service. Only the integration test runs them.
