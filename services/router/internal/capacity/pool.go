@@ -176,7 +176,7 @@ func (p *Pool) CheckStart(name string) error {
 		// The queued runs must leave each other room to begin.
 		if v.in(a.Queued) >= growthLimit*(growthLimit*v.room-v.in(a.Failed.Add(a.Waiting))) || v.isFull(0) && !v.hasMargin(a, 0) {
 			return protocol.Errorf(protocol.CodeQuotaExceeded, "the execution was not started, because %s: "+
-				"start it again when others have finished, start their workers, or redrive or cancel the failed ones (see `waybill execution ls`)", v.describe(a))
+				"start it again when others have finished, start their workers, redrive or cancel the failed ones (see `waybill execution ls`), or "+wire.PruneAdvice, v.describe(a))
 		}
 	}
 	return nil
