@@ -145,7 +145,7 @@ var operationAccess = map[string]string{
 	"enqueue-job": "producer", "call-function": "producer",
 
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer", "signal-execution": "producer",
-	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "operator",
+	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "operator", "prune-executions": "operator",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 
 	"define-job-queue": "worker",
