@@ -53,7 +53,9 @@ func TestHistory_SurvivesLossOfSecuredNode(t *testing.T) {
 		}
 	}
 	run(150)
-	harness.Await(t, "the history has a stream", func() bool { return strings.Contains(nodes.Run("cluster", "status", "--json").Stdout, "WAYBILL_HISTORY") })
+	harness.Await(t, "the history has a stream", func() bool {
+		return strings.Contains(nodes.Run("cluster", "status", "--json").Stdout, "WAYBILL_HISTORY")
+	})
 	nodes.All[1].Kill()
 	nodes.AwaitReady()
 	run(300)
