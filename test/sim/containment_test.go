@@ -121,7 +121,8 @@ func TestContainment_OlderRunsFinishFirst(t *testing.T) {
 			s.wantSuccess(r, 1)
 			ends = append(ends, s.status(r).EndedAt.Sub(began))
 		}
-		if slices.Sort(ends); ends[len(ends)/2] > ends[len(ends)-1]*65/100 {
+		slices.Sort(ends)
+		if ends[len(ends)/2] > ends[len(ends)-1]*65/100 {
 			s.Errorf("got half of the runs after %v and all after %v, want half within 65%% of that", ends[len(ends)/2], ends[len(ends)-1])
 		}
 	})

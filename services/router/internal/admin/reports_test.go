@@ -16,7 +16,7 @@ func TestRepeat_ResumesSoonAfterSlowRound(t *testing.T) {
 		var pauses []time.Duration
 		repeat(ctx, backgroundInterval, depthRefreshPauseFactor, func() {
 			pauses = append(pauses, time.Since(ended))
-			time.Sleep(rounds[0])
+			<-time.After(rounds[0])
 			if rounds, ended = rounds[1:], time.Now(); len(rounds) == 0 {
 				cancel()
 			}

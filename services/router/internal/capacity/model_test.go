@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
@@ -110,7 +111,8 @@ func (m *model) work() (hasMoved bool) {
 		p.Move(&x.Run, func() { x.HasBegun = true })
 		p.Add(&x.Run, x.step)
 		x.steps, hasMoved = x.steps-1, true
-		if used++; x.steps == 0 {
+		used++
+		if x.steps == 0 {
 			p.Add(&x.Run, wire.Usage{}.Sub(x.Size))
 			m.finished[x.Application]++
 		} else if x.steps == x.idleAt {
@@ -171,20 +173,21 @@ func (m *model) wantFinished(t *testing.T, except string) {
 	}
 }
 
-func (m *model) String() (text string) {
+func (m *model) String() string {
+	var text strings.Builder
 	p := m.pools[0]
 	for name, a := range p.applications {
 		for _, v := range p.views(a) {
-			text += fmt.Sprintf("\n%s, %s: room %.3f, held %.3f, waiting %.3f, queued %.3f, owed %.3f, by idle runs %.3f, unused %.3f",
+			fmt.Fprintf(&text, "\n%s, %s: room %.3f, held %.3f, waiting %.3f, queued %.3f, owed %.3f, by idle runs %.3f, unused %.3f",
 				name, v.resource, v.room/share, v.held/share, v.in(a.Waiting)/share, v.in(a.Queued)/share, v.in(a.Owed)/share, v.in(a.OwedByIdle)/share, v.unused/share)
 		}
 	}
-	return text
+	return text.String()
 }
 
 // forModels calls check with meshes of 1, 3 and 6 shards, with and without users.
 func forModels(t *testing.T, check func(*testing.T, *model)) {
-	t.Parallel()
+	t.Helper()
 	for seed := range *seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { check(t, newModel(seed, []float64{1.5, 1.375}[seed%2])) })
 	}
@@ -215,7 +218,8 @@ func TestModel_IdleRunsStopNoOtherApplication(t *testing.T) {
 
 		before := m.finished["new"]
 		m.add("new", 0, 20, promised/8, 0)
-		if m.run(); m.finished["new"] == before && !slices.ContainsFunc(m.runs, func(x *modelRun) bool { return x.Application == "other" }) {
+		m.run()
+		if m.finished["new"] == before && !slices.ContainsFunc(m.runs, func(x *modelRun) bool { return x.Application == "other" }) {
 			t.Errorf("got no finished run of a new application, want some")
 		}
 		m.wantFinished(t, "idle")

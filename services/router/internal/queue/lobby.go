@@ -78,7 +78,8 @@ func (ls *Lobbies) forget(q *Queue) {
 	}
 	delete(ls.members, q)
 	delete(l.front, q)
-	if l.parked.Remove(q); len(l.front)+l.parked.Len() == 0 {
+	l.parked.Remove(q)
+	if len(l.front)+l.parked.Len() == 0 {
 		delete(ls.byID, l.id)
 	}
 	if len(ls.byID) == 0 {

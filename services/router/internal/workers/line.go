@@ -131,7 +131,7 @@ func (h *ageHeap) Swap(i, j int) {
 }
 
 func (h *ageHeap) Push(x any) {
-	w := x.(*slotWaiter) //nolint:forcetypeassert // only line.add pushes
+	w, _ := x.(*slotWaiter)
 	w.index, *h = len(*h), append(*h, w)
 }
 

@@ -77,9 +77,9 @@ func TestSlots_ServeOlderRunsFirstAndUsersInTurn(t *testing.T) {
 		started    int64
 	}
 	for want, queues := range map[string][]queue{
-		"o o o y o o o m o o o y": {{"y", "a", 3}, {"m", "a", 2}, {"o", "a", 1}},
-		"o b o b o b y b o b o b": {{"y", "a", 3}, {"o", "a", 1}, {"b", "b", 9}},
-		"x r y r x r y r x r y r": {{"x", "a", 0}, {"y", "a", 0}, {"r", "a", 1}},
+		"oooyooomoooy": {{"y", "a", 3}, {"m", "a", 2}, {"o", "a", 1}},
+		"obobobybobob": {{"y", "a", 3}, {"o", "a", 1}, {"b", "b", 9}},
+		"xryrxryrxryr": {{"x", "a", 0}, {"y", "a", 0}, {"r", "a", 1}},
 	} {
 		var slots Slots
 		account := slots.Open(new(clock.Tick))
@@ -94,7 +94,7 @@ func TestSlots_ServeOlderRunsFirstAndUsersInTurn(t *testing.T) {
 		for slots.SetLimit(1); len(granted) < 12; account.Release(nil) {
 			wait(latest)
 		}
-		if got := strings.Join(granted, " "); got != want {
+		if got := strings.Join(granted, ""); got != want {
 			t.Errorf("got the grants %q, want %q", got, want)
 		}
 	}
