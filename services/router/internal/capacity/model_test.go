@@ -112,10 +112,11 @@ func (m *model) work() (hasMoved bool) {
 		p.Add(&x.Run, x.step)
 		x.steps, hasMoved = x.steps-1, true
 		used++
-		if x.steps == 0 {
+		switch x.steps {
+		case 0:
 			p.Add(&x.Run, wire.Usage{}.Sub(x.Size))
 			m.finished[x.Application]++
-		} else if x.steps == x.idleAt {
+		case x.idleAt:
 			p.Move(&x.Run, func() { x.Class = Waiting })
 		}
 	}

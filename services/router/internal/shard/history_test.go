@@ -206,7 +206,7 @@ func TestHistory_KeepsSuccessesOfMessages(t *testing.T) {
 	for id, want := range map[byte]string{1: "cancelled []", 2: "succeeded [2]", 21: "succeeded [21]"} {
 		s, err := f.Finder().Status(meshtest.Context(t), result.Request{Queue: resultQueue, MessageID: protocol.MessageID{id}})
 		f.must(err)
-		shardtest.Equal(t, "status", fmt.Sprintf("%s %d", s.State, []byte(s.Result)), want)
+		shardtest.Equal(t, "status", fmt.Sprintf("%s %d", s.State, s.Result), want)
 	}
 	for olderThan, want := range []int64{0, 21} {
 		got, err := f.Prune(meshtest.Context(t), wire.PruneRequest{OlderThanMs: int64(1-olderThan) * time.Minute.Milliseconds()})
