@@ -17,7 +17,7 @@ import (
 // The room of an application is the part of the share that the other applications leave.
 const (
 	growthLimit = quota.RunLimit // of the room: all further growth is a loan
-	margin      = 1.0 / 32       // of the room: what the runs may owe together, apart from the borrower
+	margin      = 1.0 / 32       // of the room: what the runs apart from the borrower may owe, and what may be queued while it is full
 	smallRun    = 1.0 / 256      // of the room: a smaller run may use the margin
 	promised    = 1.0 / 4        // of the room: the borrower may always reach it
 	loanLimit   = 3.0 / 5        // of what the other runs leave of the ceiling: no run grows beyond it
@@ -174,7 +174,7 @@ func (p *Pool) CheckStart(name string) error {
 	a := p.application(name)
 	for _, v := range p.views(a) {
 		// The queued runs must leave each other room to begin.
-		if v.in(a.Queued) >= growthLimit*(growthLimit*v.room-v.in(a.Failed.Add(a.Waiting))) || v.isFull(0) && !v.hasMargin(a, 0) {
+		if v.in(a.Queued) >= growthLimit*(growthLimit*v.room-v.in(a.Failed.Add(a.Waiting))) || v.isFull(0) && v.in(a.Queued) >= margin*v.room {
 			return protocol.Errorf(protocol.CodeQuotaExceeded, "the execution was not started, because %s: "+
 				"start it again when others have finished, start their workers, redrive or cancel the failed ones (see `waybill execution ls`), or "+wire.PruneAdvice, v.describe(a))
 		}

@@ -78,7 +78,8 @@ func TestPool_DecidesWhichApplicationsStart(t *testing.T) {
 		"idle runs at the limit":      {[]example{{class: Failed, size: 500}, {class: Waiting, size: 375}}, "failed executions hold 500.0 MiB, waiting ones 375.0"},
 		"idle runs below the limit":   {[]example{{class: Waiting, size: 874}}, ""},
 		"large runs":                  {[]example{{size: 600}, {size: 500}}, ""},
-		"large runs without a margin": {[]example{{size: 600}, {size: 500, owed: 32}}, "running ones 1100.0"},
+		"large runs without a margin": {[]example{{size: 600}, {size: 500, owed: 32}}, ""},
+		"large and queued runs":       {[]example{{size: 600}, {size: 500}, {isQueued: true, size: 32}}, "running ones 1100.0"},
 		"another's failed borrower":   {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 95}}, ""},
 		"its own room beside that":    {[]example{{application: "b", class: Failed, size: 1200}, {isQueued: true, size: 96}}, "125.0 MiB of memory"},
 	} {
