@@ -1,4 +1,5 @@
-# The documentation site. test/docs/site/hooks.py adapts the pages, and docs/decisions/0062-documentation-site.md explains why.
+# The documentation site. test/docs/site/hooks.py adapts the pages, and docs/development/testing.md#documentation-site
+# explains why.
 
 # The directory that `make docs` replaces with the site.
 SITE ?= site

@@ -1,4 +1,4 @@
-"""The threads, tasks and processes that a handler starts. See docs/decisions/0058-python-worker-processes.md."""
+"""The threads, tasks and processes that a handler starts. See docs/design/applications.md#python."""
 
 import asyncio
 import concurrent.futures

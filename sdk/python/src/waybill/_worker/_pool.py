@@ -1,4 +1,4 @@
-"""The handler processes of the worker command. See docs/decisions/0058-python-worker-processes.md."""
+"""The handler processes of the worker command. See docs/design/applications.md#handler-processes."""
 
 import asyncio
 import concurrent.futures
