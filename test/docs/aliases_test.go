@@ -13,7 +13,7 @@ var alias = regexp.MustCompile(`\b(?:iii|engine|queue)::[\w:-]+|\b(?:backoffDela
 
 func TestUserPages_LeaveAliasesToOnePage(t *testing.T) {
 	for _, page := range append(findFiles(t, "docs", ".md"), "README.md") {
-		if page == aliasesPage || strings.HasPrefix(page, "docs/development/") || strings.HasPrefix(page, "docs/decisions/") {
+		if page == aliasesPage || strings.HasPrefix(page, "docs/development/") {
 			continue
 		}
 		if names := alias.FindAllString(readFile(t, page), -1); names != nil {

@@ -70,7 +70,7 @@ def on_files(files, config):
 
 
 def on_page_markdown(markdown, page, **_):
-    if page.file.src_uri.startswith(("decisions/", "development/", "repository/")):
+    if page.file.src_uri.startswith(("design/", "development/", "repository/")):
         page.meta.setdefault("search", {"boost": 0.3})  # rank the guides and references first
     return group_tabs(convert_commonmark(markdown))
 

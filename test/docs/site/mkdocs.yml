@@ -3,7 +3,6 @@ site_name: Waybill
 docs_dir: ../../../docs
 hooks: [hooks.py]
 not_in_nav: |
-  /decisions/0*
   /repository/
 validation:
   omitted_files: warn
