@@ -92,8 +92,8 @@ func (ar archiveReader) read(ctx context.Context, withBodies bool, items ...hist
 
 // status describes a result of read. It must be called on the shard's goroutine.
 func (ar archiveReader) status(r *run) protocol.ExecutionStatus {
-	s := ar.table.status(r, nil)
-	ar.table.addDetails(&s, r)
+	s := ar.table.reporter.status(r, nil)
+	ar.table.reporter.addDetails(&s, r)
 	if r.archived.value.Head == nil {
 		s.Warnings = append(s.Warnings, "its counts, input and result were pruned, or storage damage has removed them")
 	}
@@ -101,7 +101,7 @@ func (ar archiveReader) status(r *run) protocol.ExecutionStatus {
 }
 
 // handle is like Table.Handle.
-func (ar archiveReader) handle(ctx context.Context, q *wire.ExecutionRequest, item *history.Item) (none protocol.ExecutionStatus, _ error) {
+func (ar archiveReader) handle(ctx context.Context, q *request, item *history.Item) (none protocol.ExecutionStatus, _ error) {
 	t := ar.table
 	runs, err := ar.read(ctx, true, *item)
 	if err != nil {
@@ -135,24 +135,24 @@ func (ar archiveReader) handle(ctx context.Context, q *wire.ExecutionRequest, it
 
 // repetitionOf returns a function that applies q on the shard's goroutine. That changes nothing, because the execution has
 // ended, so it succeeds only if q changes nothing or repeats an earlier request.
-func (ar archiveReader) repetitionOf(q *wire.ExecutionRequest) func(*run) (isDuplicate bool, _ error) {
-	t, change := ar.table, ar.table.changeOf(q)
+func (ar archiveReader) repetitionOf(q *request) func(*run) (isDuplicate bool, _ error) {
+	t, change := ar.table, q.change()
 	switch {
 	case q.Start != nil:
-		s := t.parseStart(q)
+		s := parseStart(q)
 		change = func(r *run) error {
-			err := t.create(r, s)
+			err := s.create(r)
 			s.endSpan(err)
 			return err
 		}
 	case q.SkipAll || len(q.Skip) > 0:
 		change = func(r *run) error {
-			_, err := (&skipper{table: t, run: r, request: q}).selectFirst()
+			_, err := (&skipper{table: t, run: r, request: &q.ExecutionRequest}).selectFirst()
 			return err
 		}
 	case q.Signal != nil:
 		return func(r *run) (bool, error) {
-			return t.stageSignal(r, signal.Ended(r.TakesSignals, r.archived.value.Records), signalOf(q), q.Signal.Replace)
+			return q.stageSignal(r, signal.Ended(r.TakesSignals, r.archived.value.Records))
 		}
 	case change == nil:
 		change = func(*run) error { return nil }
@@ -160,7 +160,7 @@ func (ar archiveReader) repetitionOf(q *wire.ExecutionRequest) func(*run) (isDup
 	return func(r *run) (bool, error) { return false, change(r) }
 }
 
-// input is like Table.readPayload for the input.
+// input is like request.readPayload for the input.
 func (ar archiveReader) input(ctx context.Context, item *history.Item) ([]byte, error) {
 	runs, err := ar.read(ctx, true, *item)
 	if err != nil {

@@ -9,12 +9,13 @@ import (
 const maxOverBudgetRoutes = 16
 
 // fitsBudgets reports whether r would stop now, and may skip all of its failed items instead.
-func (t *Table) fitsBudgets(r *run, c *snapshot) bool {
+func (cn conclusion) fitsBudgets() bool {
+	t, r, c := cn.table, cn.run, cn.counts
 	if r.State != protocol.ExecutionRunning || r.Abandoned || !c.isQuiet() || c.total().Failed == 0 {
 		return false
 	}
 	for route, n := range c.routes {
-		if n.Failed > 0 && t.exceedsBudget(scope.ScopedName(r.id, route), n) {
+		if n.Failed > 0 && cn.exceedsBudget(scope.ScopedName(r.id, route), n) {
 			return false
 		}
 	}
@@ -29,20 +30,21 @@ func (t *Table) fitsBudgets(r *run, c *snapshot) bool {
 
 // exceedsBudget reports whether a queue with failed items has too many, or no success. Without a success, the cause is more
 // likely the stage than its items.
-func (t *Table) exceedsBudget(queueName string, n *routeSnapshot) bool {
-	return n.Acknowledged == 0 || n.Failed+n.Skipped > t.Queues.MaxFailed(queueName)
+func (cn conclusion) exceedsBudget(queueName string, n *routeSnapshot) bool {
+	return n.Acknowledged == 0 || n.Failed+n.Skipped > cn.table.Queues.MaxFailed(queueName)
 }
 
 // noteExceededBudgets records, for an execution that fails, the failed items that no budget may skip later. A slow redrive
 // would otherwise lose its last items, as soon as they fit.
-func (t *Table) noteExceededBudgets(r *run, c *snapshot) {
+func (cn conclusion) noteExceededBudgets() {
+	t, r, c := cn.table, cn.run, cn.counts
 	previous := r.OverBudget
 	r.OverBudget = make(map[string]uint64)
 	keys, _ := t.Items.FailureKeys(r.id)
 	for route, k := range keys {
 		switch name := scope.ScopedName(r.id, route); {
 		case t.Queues.MaxFailed(name) == 0, len(r.OverBudget) == maxOverBudgetRoutes:
-		case t.exceedsBudget(name, c.route(route)):
+		case cn.exceedsBudget(name, c.route(route)):
 			r.OverBudget[route] = uint64(k.Newest)
 		case uint64(k.Oldest) <= previous[route]:
 			r.OverBudget[route] = min(previous[route], uint64(k.Newest)) // resharding can lower the keys

@@ -15,17 +15,28 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
+// cleaner deletes what an execution no longer needs from the shard, the other services and the remote brokers.
+type cleaner struct{ table *Table }
+
+// cleanupState is the part of a run that a cleaner uses.
+type cleanupState struct {
+	checkedDeadLetters int64 // see run.hasUncheckedDeadLetters
+	hasLeftovers       bool  // see Table.OnEmptied
+	isDrained          bool  // the remote queues that it keeps after its expiry have only dead letters
+}
+
 // deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers. A queue that must stay for
 // its dead letters is consumed instead, if its other messages must be discarded.
-func (t *Table) deleteRemoteQueues(r *run) {
+func (cl *cleaner) deleteRemoteQueues(r *run) {
+	t := cl.table
 	for _, name := range r.queues {
 		switch {
 		case !t.Stores.IsOnRemote(name):
-		case t.keepsDeadLetters(r, name) && r.discardsMessages() && !r.isDrained:
+		case t.remains.keepsDeadLetters(r, name) && r.discardsMessages() && !r.isDrained:
 			d := t.Queues.GetOrCreate(name).Demand()
 			d.Window = queue.RemotePrefetch
 			t.Stores.SetDemand(name, d)
-		case t.keepsDeadLetters(r, name):
+		case t.remains.keepsDeadLetters(r, name):
 			t.Stores.SetDemand(name, broker.Demand{})
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Queues.Remote.DeleteQueue(name)
@@ -33,18 +44,9 @@ func (t *Table) deleteRemoteQueues(r *run) {
 	}
 }
 
-// keepsDeadLetters reports whether a queue of r must stay on its broker for its dead letters. Skipped ones stay for r's
-// retention, and others until they are discarded.
-func (t *Table) keepsDeadLetters(r *run, name string) bool {
-	if r.purging {
-		return r.sparesDeadLetters() && t.mayHaveDeadLetters(r, name) && t.Stores.IsOnRemote(name)
-	}
-	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.retention.keepsSkips(r)
-	return (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
-}
-
 // deleteEmptied deletes the queues that r has kept for dead letters, if their brokers have none.
-func (t *Table) deleteEmptied(r *run) {
+func (cl *cleaner) deleteEmptied(r *run) {
+	t := cl.table
 	type keptQueue struct {
 		queue.RemoteQueue
 		name  string
@@ -57,14 +59,14 @@ func (t *Table) deleteEmptied(r *run) {
 		}
 	}
 	var err error
-	t.query(r, func(ctx context.Context) {
+	t.checks.query(r, func(ctx context.Context) {
 		err = shardenv.QueryEach(kept, func(k *keptQueue) (err error) {
 			k.depth, err = k.AdjustedDepth(ctx)
 			return err
 		})
 	}, func() {
 		if err != nil {
-			t.checkLater(r, hintInterval)
+			t.checks.later(r, hintInterval)
 			return
 		}
 		dead, others := make(map[string]int64), make(map[string]int64)
@@ -87,7 +89,7 @@ func (t *Table) deleteEmptied(r *run) {
 				t.Queues.Remote.ReviewIdle(name)
 			}
 		}
-		t.checkLater(r, limit)
+		t.checks.later(r, limit)
 	})
 }
 
@@ -99,7 +101,8 @@ func (t *Table) MayTrim(queueName string) bool {
 }
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
-func (t *Table) cleanUp(r *run) {
+func (cl *cleaner) cleanUp(r *run) {
+	t := cl.table
 	if r.purging && t.Shard.CancelAbsent(r.id) { // while the queues still have the option result_ttl_ms
 		t.flush(r)
 		return
@@ -109,7 +112,7 @@ func (t *Table) cleanUp(r *run) {
 	for _, name := range slices.Backward(slices.Clone(r.queues)) { // removing the last name moves no other
 		q, at := t.Queues.Lookup(name), t.Ledger.Queue(name)
 		switch {
-		case t.held(name) > 0 || t.Stores.IsOnRemote(name):
+		case t.counter.held(name) > 0 || t.Stores.IsOnRemote(name):
 		case t.Ledger.Uncommitted(name) != [ledger.NumCounters]uint64{}:
 			mustCommit = true
 		case at != nil:
@@ -128,22 +131,23 @@ func (t *Table) cleanUp(r *run) {
 	switch {
 	case mustCommit:
 		t.flush(r)
-	case t.hasHoldings(r):
-		t.forgetHoldings(r)
+	case t.remains.hasHoldings(r):
+		cl.forgetHoldings(r)
 	case len(configured) > 0:
-		t.forgetOptions(r, configured)
-	case slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsDeadLetters(r, name) }):
+		cl.forgetOptions(r, configured)
+	case slices.ContainsFunc(r.queues, func(name string) bool { return t.remains.keepsDeadLetters(r, name) }):
 		r.notify()
-		t.deleteEmptied(r)
-	case !t.isClean(r):
-		t.checkLater(r, pollInterval)
+		cl.deleteEmptied(r)
+	case !t.remains.isClean(r):
+		t.checks.later(r, pollInterval)
 	default:
-		t.release(r)
+		cl.release(r)
 	}
 }
 
 // release frees the memory of r, which is clean.
-func (t *Table) release(r *run) {
+func (cl *cleaner) release(r *run) {
+	t := cl.table
 	r.notify()
 	for _, e := range t.Ledger.RecordsOf(r.id, ledger.RecordOutput) {
 		t.Ledger.UncacheRecord(e)
@@ -151,13 +155,13 @@ func (t *Table) release(r *run) {
 	switch {
 	case len(r.queues) > 0 && r.archived != nil: // a worker is subscribed, and no event reports the end of the retention
 		if _, isKept := t.History.Find("", r.id); isKept {
-			t.checkLater(r, hintInterval)
+			t.checks.later(r, hintInterval)
 		} else {
-			t.forget(r)
+			cl.forget(r)
 		}
 	case len(r.queues) > 0:
 	case isDiagnostic(r.id): // its id is never reused
-		t.forget(r)
+		cl.forget(r)
 	default:
 		t.byApplication.remove(r)
 		delete(t.active, r.id)
@@ -165,24 +169,9 @@ func (t *Table) release(r *run) {
 	}
 }
 
-// isClean reports whether cleanUp has nothing left to delete.
-func (t *Table) isClean(r *run) bool {
-	return !t.hasPendingDeletion(r) && !slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsDeadLetters(r, name) })
-}
-
-// hasPendingDeletion is the opposite of isClean, but ignores the queues that stay for their dead letters.
-func (t *Table) hasPendingDeletion(r *run) bool {
-	return t.hasHoldings(r) || t.hasWorkingRecords(r) || slices.ContainsFunc(r.queues, func(name string) bool {
-		q := t.Queues.Lookup(name)
-		return (q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != "") && !t.keepsDeadLetters(r, name)
-	})
-}
-
-// hasHoldings reports whether the retry or DLQ shard may have state of r that is due for deletion.
-func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.retention.hasExpiredSkips(r) }
-
 // forgetHoldings deletes r's queues from the retry and DLQ shards.
-func (t *Table) forgetHoldings(r *run) {
+func (cl *cleaner) forgetHoldings(r *run) {
+	t := cl.table
 	purgesSkips := t.retention.hasExpiredSkips(r)
 	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging || purgesSkips, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
 	sparesDeadLetters := r.sparesDeadLetters()
@@ -190,12 +179,12 @@ func (t *Table) forgetHoldings(r *run) {
 		q.Run = r.Started
 	}
 	state, isDeleted := r.State, false
-	t.query(r, func(ctx context.Context) {
+	t.checks.query(r, func(ctx context.Context) {
 		delayed, dead, err := t.Services.holdings(ctx, q, sparesDeadLetters)
 		isDeleted = err == nil && len(delayed.Routes)+len(dead.Routes) == 0
 	}, func() {
 		if !isDeleted || r.State != state { // a cancellation since the request must still purge the dead letters
-			t.checkLater(r, hintInterval)
+			t.checks.later(r, hintInterval)
 			return
 		}
 		if purgesSkips {
@@ -218,32 +207,35 @@ func (t *Table) OnEmptied(queueName string) {
 }
 
 // forgetLeftovers deletes r's empty queues from the retry and DLQ shards.
-func (t *Table) forgetLeftovers(r *run) {
+func (cl *cleaner) forgetLeftovers(r *run) {
+	t := cl.table
 	q := wire.HoldingsRequest{Execution: r.id, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
 	var err error
-	t.query(r, func(ctx context.Context) { _, _, err = t.Services.holdings(ctx, q, false) }, func() {
+	t.checks.query(r, func(ctx context.Context) { _, _, err = t.Services.holdings(ctx, q, false) }, func() {
 		r.hasLeftovers = err != nil || r.isDue // another hint may have arrived
-		t.checkLater(r, hintInterval)
+		t.checks.later(r, hintInterval)
 	})
 }
 
 // forgetOptions deletes the options of queues from the registry, and then from the shard.
-func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
+func (cl *cleaner) forgetOptions(r *run, queues []*queue.Queue) {
+	t := cl.table
 	newest := slices.MaxFunc(queues, func(a, b *queue.Queue) int { return a.OwnOptions().UpdatedAt.Compare(b.OwnOptions().UpdatedAt) })
 	request := wire.ForgetOptionsRequest{Execution: r.id, Before: newest.OwnOptions().UpdatedAt.Add(time.Nanosecond)}
 	var err error
-	t.query(r, func(ctx context.Context) { _, err = mesh.Call(ctx, t.Services.Conn, wire.OpForgetOptions, request) }, func() {
+	t.checks.query(r, func(ctx context.Context) { _, err = mesh.Call(ctx, t.Services.Conn, wire.OpForgetOptions, request) }, func() {
 		for _, q := range queues {
 			if err == nil && !q.HasOwnConsumer() && q.OwnOptions().UpdatedAt.Before(request.Before) {
 				t.Queues.ClearOptions(q)
 			}
 		}
-		t.checkLater(r, hintInterval)
+		t.checks.later(r, hintInterval)
 	})
 }
 
 // forget deletes r's summary, which frees its id.
-func (t *Table) forget(r *run) {
+func (cl *cleaner) forget(r *run) {
+	t := cl.table
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil

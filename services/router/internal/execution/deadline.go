@@ -4,35 +4,42 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 // maxAlarmsPerTick keeps many simultaneous deadlines or saves from delaying deliveries.
 const maxAlarmsPerTick = 256
 
-// watchDeadline sets or removes the alarm of r's deadline. It must be called when r's record is restored or changed.
-func (t *Table) watchDeadline(r *run) {
-	if r.Deadline == 0 || r.Summary != nil {
-		t.deadlines.Remove(r.id)
-		return
-	}
-	t.deadlines.Set(r.id, t.Clock.Now+(r.Deadline-t.nowMs())*int64(time.Millisecond))
+// deadlines cancels the executions that run for too long.
+type deadlines struct {
+	table  *Table
+	alarms clock.Alarms[string] // by execution
 }
 
-// enforceDeadlines cancels the executions whose deadlines have passed, and that are running or await a signal. Any other
+// watch sets or removes the alarm of r's deadline. It must be called when r's record is restored or changed.
+func (ds *deadlines) watch(r *run) {
+	t := ds.table
+	if r.Deadline == 0 || r.Summary != nil {
+		ds.alarms.Remove(r.id)
+		return
+	}
+	ds.alarms.Set(r.id, t.Clock.Now+(r.Deadline-t.nowMs())*int64(time.Millisecond))
+}
+
+// enforce cancels the executions whose deadlines have passed, and that are running or await a signal. Any other
 // failed execution loses its deadline instead, so that an operator can still resume it.
-func (t *Table) enforceDeadlines() {
+func (ds *deadlines) enforce() {
+	t := ds.table
 	for range maxAlarmsPerTick {
-		id, ok := t.deadlines.TakeDue(t.Clock.Now)
+		id, ok := ds.alarms.TakeDue(t.Clock.Now)
 		if !ok {
 			return
 		}
 		switch r := t.lookup(id); {
-		case r.State == protocol.ExecutionRunning && !t.hasWork(r): // its outcome may wait for a query
-			t.deadlines.Set(id, t.Clock.Now+int64(pollInterval))
-		case r.State == protocol.ExecutionRunning, t.waitsForSignals(r) > 0:
+		case r.State == protocol.ExecutionRunning && !t.counter.hasWork(r): // its outcome may wait for a query
+			ds.alarms.Set(id, t.Clock.Now+int64(pollInterval))
+		case r.State == protocol.ExecutionRunning, t.counter.waitsForSignals(r) > 0:
 			limit := time.Duration(r.Deadline-r.Started) * time.Millisecond
 			t.stageCancel(r, string(protocol.EndDeadline), protocol.EndDeadline, fmt.Sprintf("it was still running at its deadline, %v after its start", limit))
 		case r.State == protocol.ExecutionFailed:
@@ -40,19 +47,4 @@ func (t *Table) enforceDeadlines() {
 			t.put(r)
 		}
 	}
-}
-
-// sparesDeadLetters reports whether r was cancelled at its deadline, and keeps dead letters. Only a request deletes them.
-func (r *run) sparesDeadLetters() bool { return r.KeepsDeadLetters && r.Reason == protocol.EndDeadline }
-
-// mayHaveDeadLetters reports whether a queue of r may have dead letters. The records of its items are deleted with the
-// summary, which may omit its route, and a crash can lose recent counts.
-func (t *Table) mayHaveDeadLetters(r *run, name string) bool {
-	items, n := t.Items.Counts(name), t.Queues.Counters(name)
-	return items.Dead+items.Skipped > 0 || r.ItemCounts[scope.Template(name)] != [2]int64{} || n[ledger.DeadLettered] > n[ledger.Redriven]
-}
-
-// hasWork reports whether r has a message that can run without a redrive or a skip.
-func (t *Table) hasWork(r *run) bool {
-	return t.isBusy(r) || t.Joins.IsReleasing(r.id) || t.Signals.Waits(r.id) > 0 || t.Ledger.RecordUsage(r.id, ledger.RecordAbsence, ledger.RecordPending).Memory > 0
 }

@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
-	"maps"
-	"slices"
 
 	"github.com/google/uuid"
 
@@ -27,6 +24,7 @@ const outcomeSize = 2 * ledger.MaxMetadataSize
 type ending struct {
 	publish.Ending
 
+	table  *Table
 	user   string
 	sender *wire.User
 	digest string // identifies the whole request, apart from its trace context
@@ -35,9 +33,9 @@ type ending struct {
 }
 
 // parseEnding prepares the ending of q. stored is the result of encodeStart. It is safe for concurrent use.
-func (t *Table) parseEnding(q *wire.ExecutionRequest, e clientwire.Ending, stored []byte) ending {
+func parseEnding(q *request, e clientwire.Ending, stored []byte) ending {
 	sum := sha256.Sum256(stored)
-	parsed, err := t.Parser.ParseEnding(q.Execution, e)
+	parsed, err := q.table.Parser.ParseEnding(q.Execution, e)
 	if e.OnEnd != nil { // first, so that the error does not reveal whether another user's queue exists
 		err = cmp.Or(access.CheckName(q.Sender, access.Queue, e.OnEnd.Queue), err)
 	}
@@ -49,20 +47,21 @@ func (t *Table) parseEnding(q *wire.ExecutionRequest, e clientwire.Ending, store
 	if parsed.OnEnd != nil {
 		parsed.OnEnd.Message.Publisher = q.User
 	}
-	return ending{Ending: parsed, user: q.User, sender: q.Sender, digest: hex.EncodeToString(sum[:16]), refusal: err}
+	return ending{Ending: parsed, table: q.table, user: q.User, sender: q.Sender, digest: hex.EncodeToString(sum[:16]), refusal: err}
 }
 
 // parseClose prepares q.Close. The digest of an empty ending is empty.
-func (t *Table) parseClose(q *wire.ExecutionRequest) ending {
+func parseClose(q *request) ending {
 	if *q.Close == (clientwire.Ending{}) {
-		return ending{user: q.User}
+		return ending{table: q.table, user: q.User}
 	}
 	stored, _ := encodeStart(clientwire.ExecutionStartRequest{Ending: *q.Close}) // parseEnding refuses a smaller size
-	return t.parseEnding(q, *q.Close, stored)
+	return parseEnding(q, *q.Close, stored)
 }
 
 // close stages that r has all of its input.
-func (t *Table) close(r *run, e ending) (err error) {
+func (e *ending) close(r *run) (err error) {
+	t := e.table
 	switch {
 	case r.State == "" && e.refusal != nil:
 		return e.refusal
@@ -78,28 +77,29 @@ func (t *Table) close(r *run, e ending) (err error) {
 			"name them in the start or the first close", r.id, r.State)
 	}
 	user := cmp.Or(r.User, e.user)
-	if err := t.admitEnding(r, user, &e); err != nil {
+	if err := e.admit(r, user); err != nil {
 		return err
 	}
 	t.transition(r, protocol.ExecutionRunning, "", "")
 	r.User, r.CloseDigest = user, e.digest
 	t.Ledger.Atomically(outcomeSize, func() {
-		if err = t.setOnEnd(r, e.OnEnd); e.Final != nil {
+		if err = e.setOnEnd(r); e.Final != nil {
 			r.Final, r.HasFinal, r.FinalRoute = encodeEnding(e.Final), true, scope.Template(e.Final.Route.Queue)
-			t.ReserveRoute(r.Final.Queue)
-			err = cmp.Or(err, t.storeInput(r, user, nil))
+			t.Routes.Reserve(r.Final.Queue)
+			err = cmp.Or(err, e.storeInput(r, user, nil))
 		}
 		t.put(r)
 	})
 	return err
 }
 
-func (t *Table) admitEnding(r *run, user string, e *ending) error {
+func (e *ending) admit(r *run, user string) error {
+	t := e.table
 	if e.digest == "" {
 		return nil
 	}
 	if e.Final != nil {
-		if err := t.checkRoutes(r, e.Final.Route.Queue); err != nil {
+		if err := t.Routes.check(r, e.Final.Route.Queue); err != nil {
 			return err
 		}
 	}
@@ -110,82 +110,18 @@ func encodeEnding(p *publish.Request) *wire.EndingMessage {
 	return &wire.EndingMessage{Queue: p.Route.Queue, Message: message.Encode(&p.Message)}
 }
 
-// setOnEnd names r's on_end job, unless that is nil, and stages the record that holds its room in the quotas.
-func (t *Table) setOnEnd(r *run, job *publish.Request) error {
-	if job == nil {
+// setOnEnd names r's on_end job, if e has one, and stages the record that holds its room in the quotas.
+func (e *ending) setOnEnd(r *run) error {
+	if e.OnEnd == nil {
 		return nil
 	}
-	r.OnEnd = encodeEnding(job)
+	r.OnEnd = encodeEnding(e.OnEnd)
 	reservation := ledger.Record{Kind: ledger.RecordReserved, Queue: scope.ScopedName(r.id, inputRoute)}
-	return t.Ledger.StoreRecord(reservation, &message.Message{ID: uuid.New(), Publisher: r.User})
+	return e.table.Ledger.StoreRecord(reservation, &message.Message{ID: uuid.New(), Publisher: r.User})
 }
 
-// holdFinal stages the final stage of a close as the message of the outermost join, once all other messages have finished.
-// Those were no members of that join, which therefore has only their results and is released at once.
-func (t *Table) holdFinal(r *run, c *snapshot) {
-	final := r.Final
-	for route, n := range c.routes {
-		r.OmitsResults = r.OmitsResults || n.Acknowledged > 0 && !t.Queues.Stages.Declares(scope.ScopedName(r.id, route))
-	}
-	r.Final, c.isStale = nil, true
-	t.Ledger.Atomically(outcomeSize, func() {
-		m, err := message.Decode(final.Message)
-		if err == nil {
-			err = t.Joins.Hold(final.Queue, m)
-		}
-		if skipped := c.total().Skipped; err == nil && skipped > 0 {
-			err = t.Joins.AddSkipped(final.Queue, message.OutermostJoin, m.Account(), skipped)
-		}
-		if err != nil { // ParseEnding rules this out
-			t.Log.Error("failed to store the final stage", "execution", r.id, "error", err)
-			r.Abandoned = true
-		}
-		t.resume(r)
-	})
-}
-
-// reportOutcome stages r's on_end job, if it has one, for its new State. The caller must stage r's record in the same
-// commit, and must have halted r's queues if they have messages.
-func (t *Table) reportOutcome(r *run, reason protocol.EndReason, cause string) {
-	if r.OnEnd == nil {
-		return
-	}
-	r.Outcomes++
-	if slices.ContainsFunc(r.queues, t.hasDeliveries) {
-		t.Shard.WatchHandlers(r.id)
-	}
-	m, err := message.Decode(r.OnEnd.Message)
-	if err == nil {
-		end := protocol.RunEnd{ID: r.id, Outcome: r.State, Reason: reason, Cause: cause, Sequence: r.Outcomes}
-		_, end.UntakenSignals = t.Signals.Untaken(r.id)
-		m.Body, _ = json.Marshal(end) //nolint:errchkjson // it has only strings and integers
-		err = t.EndJobs.Store(r.id, r.User, r.OnEnd.Queue, m)
-	}
-	if err != nil { // ParseEnding rules this out
-		t.Log.Error("failed to store the on_end job", "execution", r.id, "error", err)
-	}
-}
-
-func (t *Table) hasDeliveries(queueName string) bool {
-	q := t.Queues.Lookup(queueName)
-	return q != nil && q.InFlight() > 0
-}
-
-// HasActive reports whether the shard has an execution that has queues or has not ended.
-func (t *Table) HasActive() bool { return len(t.active) > 0 }
-
-// InheritedApplications returns the applications of an execution's routes. It returns false if no previous owner of the
-// shard can have delivered its messages.
-func (t *Table) InheritedApplications(id string) (applications []string, isInherited bool) {
-	r := t.lookup(id)
-	if r.isLocal {
-		return nil, false
-	}
-	applications = []string{r.Application}
-	for _, name := range slices.AppendSeq(slices.Clone([]string(r.queues)), maps.Keys(r.Summary)) {
-		if application := scope.ApplicationOf(name); name != "" && !slices.Contains(applications, application) {
-			applications = append(applications, application)
-		}
-	}
-	return applications, true
+// storeInput stages r's ledger.RecordInput.
+func (e *ending) storeInput(r *run, user string, request []byte) error {
+	m := &message.Message{ID: uuid.New(), PublishedAt: e.table.Clock.Wall, Publisher: user, Body: request}
+	return e.table.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordInput, Queue: scope.ScopedName(r.id, inputRoute)}, m)
 }

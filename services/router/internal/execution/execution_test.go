@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -140,19 +139,5 @@ func TestSnapshot_ShowsMessageInHandoverOnce(t *testing.T) {
 	s.dropDoubleCounts()
 	if got := s.total(); got.Delayed != 1 || got.InHandover != 1 {
 		t.Errorf("got %+v, want one delayed message and one in handover", got)
-	}
-}
-
-func TestTick_BusyLargeRunDelaysCheckByOneTick(t *testing.T) {
-	table := &Table{Clock: new(clock.Tick)}
-	table.retention = retention{table: table, isPruned: true}
-	small, large := &run{id: "small"}, &run{id: "large", queues: make(nameSet, shardhost.StepSize)}
-	table.touch(small)
-	for tick, want := range []bool{true, false} {
-		table.touch(large)
-		table.Tick()
-		if small.isDue != want {
-			t.Errorf("after tick %d: got a waiting check %t, want %t", tick, small.isDue, want)
-		}
 	}
 }

@@ -3,13 +3,10 @@ package execution
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 )
@@ -27,7 +24,7 @@ func (t *Table) RunOf(queueName string) item.Run {
 		return item.Run{}
 	}
 	r := t.lookup(id)
-	return item.Run{Started: r.Started, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
+	return item.Run{Started: r.Started, IsTracked: r.isTracked(), HasSummary: r.Summary != nil}
 }
 
 // BacklogChanged implements item.Shard.
@@ -35,11 +32,6 @@ func (t *Table) BacklogChanged(queueName string) {
 	if q := t.Queues.Lookup(queueName); q != nil && q.Pressure() != nil {
 		q.Pressure().BacklogChanged()
 	}
-}
-
-// isTracked reports whether the outcome of r depends on the records of its items.
-func (t *Table) isTracked(r *run) bool {
-	return r.State != "" && r.State != protocol.ExecutionCancelled && r.Summary == nil
 }
 
 // maxRemovalRoutes limits wire.ExecutionRecord.Removals. The removed items of further routes count as lost.
@@ -53,7 +45,7 @@ func (t *Table) Removals(queueName string) wire.Removals {
 // AddRemovals stages a change of that element. It abandons an execution if some of the messages had no record.
 func (t *Table) AddRemovals(queueName string, change wire.Removals) {
 	r, route := t.of(queueName), scope.Template(queueName)
-	if r == nil || !t.isTracked(r) || change == (wire.Removals{}) {
+	if r == nil || !r.isTracked() || change == (wire.Removals{}) {
 		return
 	}
 	n, pending := r.Removals[route], t.Items.Counts(queueName).Pending
@@ -82,7 +74,7 @@ func (t *Table) auditItems() {
 			continue
 		}
 		r := t.of(at.Name)
-		if r == nil || !t.isTracked(r) || r.HasForeign || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages) {
+		if r == nil || !r.isTracked() || r.HasForeign || t.remains.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages) {
 			continue
 		}
 		// The lost item could be the final stage, or a member of any join.
@@ -92,78 +84,12 @@ func (t *Table) auditItems() {
 	}
 }
 
-// countItems adds the failed, skipped and absent items of r to c.
-func (t *Table) countItems(r *run, c *snapshot) {
-	items := t.Items.Status(r.id)
-	c.failures, c.isStale = items.Failures, c.isStale || items.IsIncomplete || r.skips > 0
-	for route, n := range items.Routes {
-		rc, name := c.route(route), scope.ScopedName(r.id, route)
-		rc.Failed, rc.Skipped, rc.deadItems, rc.blocked = n.Failed, n.Skipped, n.Dead, t.countBlocked(r, name)
-		c.absent, c.scheduled, c.isPartial = c.absent+n.Absent, c.scheduled+n.Scheduled, c.isPartial || n.Absent+n.Dead+n.Pending > 0
-		if c.isTracked && rc.Pending() == 0 && !rc.isHeldBack {
-			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
-		}
-		q := t.Queues.Lookup(name)
-		if c.onBrokers += n.Pending; c.isTracked && n.Dead > 0 && r.State == protocol.ExecutionFailed {
-			rc.maybeBlocked = n.Pending
-			if q != nil { // n.Pending includes the entries that a broker has sent, but not those in the ledger
-				rc.maybeBlocked += max(0, rc.blocked+int64(q.ParkedCount()-t.Stores.LiveCount(name)))
-			}
-		}
-		if q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
-			c.isStale = true // the messages may turn out to be blocked
-		}
-	}
-}
-
-// countBlocked returns the number of a closed execution's messages in a queue, if all wait behind its dead letters.
-func (t *Table) countBlocked(r *run, name string) int64 {
-	q := t.Queues.Lookup(name)
-	if q == nil || !r.isClosed() || t.Items.Counts(name).Dead == 0 || !t.isTracked(r) {
-		return 0
-	}
-	return q.CountIfAllBlocked(func(id protocol.MessageID) bool { return !t.Items.HasSkipRecord(name, id) })
-}
-
-// concludeTracked is the part of conclude for an idle execution whose items have records.
-func (t *Table) concludeTracked(r *run, c *snapshot) {
-	switch total := c.total(); {
-	case c.absent > 0:
-		if c.isStale = true; c.isConfirmed {
-			t.Items.MarkLost(r.id)
-		}
-	case r.State == protocol.ExecutionOpen, r.hasUncheckedDeadLetters(c):
-	case total.Failed+total.Held+total.Pending()+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
-		if r.Final != nil {
-			t.holdFinal(r, c)
-		} else {
-			t.end(r, c, protocol.ExecutionSucceeded)
-		}
-	case r.State != protocol.ExecutionFailed || !t.isResumable(r, c):
-		t.end(r, c, protocol.ExecutionFailed)
-	}
-}
-
-// isResumable reports whether r, which has ended, must keep its queues for a redrive or a skip.
-func (t *Table) isResumable(r *run, c *snapshot) bool {
-	return r.State == protocol.ExecutionFailed && (t.resumeWindow(r) > 0 || c.waits > 0) && (c.hasRedrivable() || !r.Abandoned)
-}
-
 // resumeWindow returns the time for which r, which has failed, can still be resumed without a wait for a signal.
-func (t *Table) resumeWindow(r *run) time.Duration {
-	return time.Duration(r.Ended+r.resumableMs()-t.nowMs()) * time.Millisecond
+func (r *run) resumeWindow(nowMs int64) time.Duration {
+	return time.Duration(r.Ended+r.resumableMs()-nowMs) * time.Millisecond
 }
 
 func (r *run) resumableMs() int64 { return cmp.Or(r.ResumableMs, defaultResumableMs) }
-
-// resumableUntil returns the earliest time at which r, which has failed, can expire. The end of a wait for a signal
-// resumes it, so the whole period is still ahead while it has one.
-func (t *Table) resumableUntil(r *run) int64 {
-	if t.waitsForSignals(r) > 0 {
-		return t.nowMs() + r.resumableMs()
-	}
-	return r.Ended + r.resumableMs()
-}
 
 // hasRedrivable reports whether the execution may have a dead letter that is not skipped.
 func (c *snapshot) hasRedrivable() bool {
@@ -205,37 +131,4 @@ func (r *run) summarizeItems(c *snapshot) {
 			r.ItemCounts[name], size = [2]int64{n.Failed, n.Skipped}, size+len(name)
 		}
 	}
-}
-
-// explainFailure sets the Reason and Cause of a failed execution's status.
-func (r *run) explainFailure(s *protocol.ExecutionStatus) {
-	if s.State == protocol.ExecutionFailed {
-		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndFailedItems), cmp.Or(r.Cause, causeOf(s))
-	}
-}
-
-func causeOf(s *protocol.ExecutionStatus) string {
-	if len(s.Failures) == 0 || s.Failures[0].Skipped {
-		if i := slices.IndexFunc(s.Routes, func(r protocol.RouteStatus) bool { return r.Dead > r.Skipped }); i >= 0 {
-			return "stage " + s.Routes[i].Route + " has dead letters"
-		}
-		return "messages were discarded or lost"
-	}
-	first := s.Failures[0]
-	cause := "an item of stage " + first.Route
-	if first.Final {
-		cause = "the final stage " + first.Route
-	}
-	switch first.Kind {
-	case protocol.FailureDead:
-		cause += " failed: " + first.Error
-	case protocol.FailureExpired:
-		cause += " expired" // an attempt may have started on a remote broker before a crash
-	default:
-		cause += " was " + string(first.Kind)
-	}
-	if s.Failed > 1 {
-		cause += fmt.Sprintf(" (%d items have failed)", s.Failed)
-	}
-	return cause
 }

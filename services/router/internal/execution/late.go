@@ -33,7 +33,7 @@ func (t *Table) CheckLate(queueName string) (Progress, error) {
 	if r.StartDigest == "" {
 		p.ClosedAt = r.Closed
 	}
-	return p, t.checkRoutes(r, queueName)
+	return p, t.Routes.check(r, queueName)
 }
 
 // AddToSummary stages that a message has been dead-lettered after its execution has succeeded.

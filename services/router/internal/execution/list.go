@@ -128,7 +128,7 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 func (l *listing) observe(ctx context.Context) {
 	began := time.Now()
 	_ = shardenv.QueryEach(slices.DeleteFunc(slices.Clone(l.rows), func(r *row) bool { return r.item.IsStored() }), func(r *row) error {
-		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.item.Key}, nil, began)
+		v, err := statusRequest(r.table, r.item.Key).observe(ctx, nil, began)
 		if item := archivedItem(err); item != nil {
 			r.item = *item
 		} else if err == nil {

@@ -21,13 +21,14 @@ func (r *run) hasUncheckedDeadLetters(c *snapshot) bool {
 }
 
 // deleteObsolete deletes the obsolete and repeated dead letters of r from its brokers, and checks r again.
-func (t *Table) deleteObsolete(r *run, c *snapshot) {
+func (cl *cleaner) deleteObsolete(r *run, c *snapshot) {
+	t := cl.table
 	var deleted int64
 	var err error
-	t.query(r, func(ctx context.Context) {
+	t.checks.query(r, func(ctx context.Context) {
 		for _, route := range c.routes {
 			for i := 0; i < len(route.brokers) && route.Dead > route.Skipped; i++ {
-				result, visitErr := t.visitObsolete(ctx, route.brokers[i], route.name)
+				result, visitErr := cl.visitObsolete(ctx, route.brokers[i], route.name)
 				deleted, err = deleted+result.Changed, cmp.Or(err, visitErr)
 			}
 		}
@@ -35,11 +36,12 @@ func (t *Table) deleteObsolete(r *run, c *snapshot) {
 		if deleted == 0 && (err == nil || errors.Is(err, context.DeadlineExceeded)) { // a crash leaves too few for a timeout
 			r.checkedDeadLetters = c.total().Dead
 		}
-		t.checkLater(r, pollInterval)
+		t.checks.later(r, pollInterval)
 	})
 }
 
-func (t *Table) visitObsolete(ctx context.Context, rq queue.RemoteQueue, name string) (driver.VisitResult, error) {
+func (cl *cleaner) visitObsolete(ctx context.Context, rq queue.RemoteQueue, name string) (driver.VisitResult, error) {
+	t := cl.table
 	seen := make(map[uint64]bool)
 	return rq.Visit(ctx, driver.Visit{Decide: func(letter *driver.StoredMessage) driver.Action {
 		m, state := letter.Message, item.DeadLetterUnknown

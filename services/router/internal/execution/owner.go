@@ -2,7 +2,6 @@ package execution
 
 import (
 	"cmp"
-	"context"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/security/access"
@@ -46,12 +45,6 @@ func (t *Table) ownerOf(r *run, u *wire.User) string {
 	return u.Restrictions.Applications[0]
 }
 
-// identify sets q.Sender.
-func (t *Table) identify(ctx context.Context, q *wire.ExecutionRequest) (err error) {
-	q.Sender, err = t.Users.Get(ctx, q.User)
-	return err
-}
-
 // checkDestinations returns FORBIDDEN unless u could publish each message itself. It skips those that are nil.
 func checkDestinations(u *wire.User, messages ...*publish.Request) error {
 	for _, m := range messages {
@@ -68,4 +61,12 @@ func checkDestinations(u *wire.User, messages ...*publish.Request) error {
 		}
 	}
 	return nil
+}
+
+// UserOf returns the user who is charged for an execution that has queues, or "".
+func (t *Table) UserOf(id string) string {
+	if r := t.active[id]; r != nil {
+		return r.User
+	}
+	return ""
 }

@@ -14,13 +14,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// StoredStart returns the request that has started q's execution. It returns NOT_FOUND if that is not kept anymore, and
+// StoredStart returns the request that has started an execution. It returns NOT_FOUND if that is not kept anymore, and
 // CONFLICT if a publish has created the execution.
-func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (stored clientwire.ExecutionStartRequest, _ error) {
-	if err := t.identify(ctx, &q); err != nil {
+func (t *Table) StoredStart(ctx context.Context, sent wire.ExecutionRequest) (stored clientwire.ExecutionStartRequest, _ error) {
+	q, err := newRequest(ctx, t, &sent)
+	if err != nil {
 		return stored, err
 	}
-	body, err := t.readPayload(ctx, &q, ledger.RecordInput)
+	body, err := q.readPayload(ctx, ledger.RecordInput)
 	if item := archivedItem(err); item != nil {
 		body, err = archiveReader{t}.input(ctx, item)
 	}
@@ -53,13 +54,13 @@ func (t *Table) RecordCommitted(c *ledger.Commit) {
 	if c.Kind == ledger.KindAccept && e.RecordKind() == ledger.RecordOutput && e.Size <= maxCachedOutputBytes {
 		t.Ledger.CacheRecord(e, c.Message)
 	}
-	t.touch(r)
+	t.checks.touch(r)
 }
 
-// cachedOutput returns the result of r if it is cached, or else nil.
-func (t *Table) cachedOutput(r *run) []byte {
-	for _, e := range t.Ledger.RecordsOf(r.id, ledger.RecordOutput) {
-		if m := t.Ledger.Message(e); m != nil {
+// cachedOutput returns the result of the execution if it is cached, or else nil.
+func (q *request) cachedOutput() []byte {
+	for _, e := range q.table.Ledger.RecordsOf(q.Execution, ledger.RecordOutput) {
+		if m := q.table.Ledger.Message(e); m != nil {
 			return m.Body
 		}
 	}
@@ -68,21 +69,21 @@ func (t *Table) cachedOutput(r *run) []byte {
 
 // addPayloads adds the input or the result to s, if q requests it. An expired result is an error, so that no client
 // mistakes it for an empty one.
-func (t *Table) addPayloads(ctx context.Context, s *protocol.ExecutionStatus, q *wire.ExecutionRequest) (err error) {
+func (q *request) addPayloads(ctx context.Context, s *protocol.ExecutionStatus) (err error) {
 	switch {
 	case q.Input && s.CanRerun:
 		var stored clientwire.ExecutionStartRequest
-		stored, err = t.StoredStart(ctx, *q)
+		stored, err = q.table.StoredStart(ctx, q.ExecutionRequest)
 		s.Input, s.Final = stored.Input, stored.Final
 	case q.Result && s.State == protocol.ExecutionSucceeded && s.Result == nil:
-		s.Result, err = t.readPayload(ctx, q, ledger.RecordOutput)
+		s.Result, err = q.readPayload(ctx, ledger.RecordOutput)
 	}
 	return err
 }
 
 // readPayload returns the body of one of the retainedRecords, or nil if the execution has never had it.
-func (t *Table) readPayload(ctx context.Context, q *wire.ExecutionRequest, kind ledger.RecordKind) ([]byte, error) {
-	id := q.Execution
+func (q *request) readPayload(ctx context.Context, kind ledger.RecordKind) ([]byte, error) {
+	t, id := q.table, q.Execution
 	var body []byte
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {

@@ -14,67 +14,80 @@ import (
 // queue, which are usually the running ones, are therefore cancelled first.
 const purgeTurn = 256
 
+// purge discards the messages that the shard has of a cancelled or expired execution.
+type purge struct {
+	actor   string // who has cancelled the execution, if that is known
+	cursors []purgeCursor
+}
+
+// beginPurge returns the purge of r, which it creates if needed.
+func (r *run) beginPurge() *purge {
+	if r.purge == nil {
+		r.purge = new(purge)
+	}
+	return r.purge
+}
+
 // purgeCursor is the progress of a purge in one queue.
 type purgeCursor struct {
 	queue string
 	after ledger.Key
 }
 
-// purge discards the next batch of a cancelled execution's messages in the shard, and reports whether it has visited
-// all of them.
-func (t *Table) purge(r *run) (isDone bool) {
+// step discards the next batch of r's messages, and reports whether it has visited all of them.
+func (p *purge) step(t *Table, r *run) (isDone bool) {
 	for _, name := range r.queues {
 		if t.Queues.Remote.DiscardOutbox(t.Queues.Lookup(name)) == shardhost.StepSize {
 			return false
 		}
 	}
-	if len(r.unpurged) == 0 {
+	if len(p.cursors) == 0 {
 		for _, name := range r.queues {
-			if q := t.Queues.Lookup(name); q != nil && t.held(name) > q.Staged()+q.InHandover()+int64(q.Deciding()) {
-				r.unpurged = append(r.unpurged, purgeCursor{queue: name})
+			if q := t.Queues.Lookup(name); q != nil && t.counter.held(name) > q.Staged()+q.InHandover()+int64(q.Deciding()) {
+				p.cursors = append(p.cursors, purgeCursor{queue: name})
 			}
 		}
 	}
 	var delivered []*broker.Entry
-	for visited := 0; visited < shardhost.StepSize && len(r.unpurged) > 0; {
-		entries := t.takePurgeTurn(r)
+	for visited := 0; visited < shardhost.StepSize && len(p.cursors) > 0; {
+		entries := p.takeTurn(&t.Env)
 		for _, e := range entries {
 			if _, isDelivered := delivery.DeliveryOf(e); isDelivered {
 				delivered = append(delivered, e)
 			} else {
-				t.Shard.Cancel(e, r.cancelledBy)
+				t.Shard.Cancel(e, p.actor)
 			}
 		}
 		visited += len(entries)
 		t.checks.work += len(entries)
 	}
-	t.cancelNewestFirst(delivered, r.cancelledBy)
-	return len(r.unpurged) == 0
+	p.cancelNewestFirst(t.Shard, delivered)
+	return len(p.cursors) == 0
 }
 
 // cancelNewestFirst cancels messages in the reverse order of their deliveries. A prefetched delivery would otherwise
 // start in the slot that the cancellation of an earlier one has freed.
-func (t *Table) cancelNewestFirst(delivered []*broker.Entry, actor string) {
+func (p *purge) cancelNewestFirst(shard Shard, delivered []*broker.Entry) {
 	slices.SortFunc(delivered, func(a, b *broker.Entry) int {
 		x, _ := delivery.DeliveryOf(a)
 		y, _ := delivery.DeliveryOf(b)
 		return cmp.Or(cmp.Compare(y.Started, x.Started), cmp.Compare(b.Key, a.Key))
 	})
 	for _, e := range delivered {
-		t.Shard.Cancel(e, actor)
+		shard.Cancel(e, p.actor)
 	}
 }
 
-// takePurgeTurn returns the next messages of the queue whose turn it is.
-func (t *Table) takePurgeTurn(r *run) []*broker.Entry {
-	cursor := r.unpurged[0]
-	r.unpurged = r.unpurged[1:]
+// takeTurn returns the next messages of the queue whose turn it is.
+func (p *purge) takeTurn(env *Env) []*broker.Entry {
+	cursor := p.cursors[0]
+	p.cursors = p.cursors[1:]
 	var entries []*broker.Entry
-	for e := range t.Ledger.EntriesOf(cursor.queue, cursor.after) {
+	for e := range env.Ledger.EntriesOf(cursor.queue, cursor.after) {
 		if entries = append(entries, e); len(entries) == purgeTurn {
-			r.unpurged = append(r.unpurged, purgeCursor{cursor.queue, e.Key})
+			p.cursors = append(p.cursors, purgeCursor{cursor.queue, e.Key})
 			break
 		}
 	}
-	return append(entries, t.Stores.RemoteEntriesOf(cursor.queue)...)
+	return append(entries, env.Stores.RemoteEntriesOf(cursor.queue)...)
 }

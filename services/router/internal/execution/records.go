@@ -3,16 +3,9 @@ package execution
 import (
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
-
-// workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
-var workingRecords = []ledger.RecordKind{
-	ledger.RecordNumbers, ledger.RecordPending, ledger.RecordHeld, ledger.RecordResult, ledger.RecordSkipCount,
-	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce, ledger.RecordWait, ledger.RecordValue, ledger.RecordReserved,
-}
 
 // NoteForeign implements item.Shard.
 func (t *Table) NoteForeign(queueName string) {
@@ -55,8 +48,4 @@ func (t *Table) abandonDamagedJoins() {
 		t.activate(t.lookup(id))
 		t.Abandon(scope.ScopedName(id, ""))
 	}
-}
-
-func (t *Table) hasWorkingRecords(r *run) bool {
-	return t.Ledger.RecordUsage(r.id, workingRecords...).Memory > 0
 }

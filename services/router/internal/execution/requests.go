@@ -13,32 +13,46 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
-// view is the result of Table.observe.
+// request is one request of a client on its way through a Table. Its methods that take a context wait for the shard's goroutine.
+type request struct {
+	wire.ExecutionRequest
+
+	table *Table
+}
+
+// view is the result of request.observe.
 type view struct {
 	status  protocol.ExecutionStatus
 	changed <-chan struct{} // set if the request waits
 }
 
+// newRequest looks up the sender of q.
+func newRequest(ctx context.Context, t *Table, q *wire.ExecutionRequest) (_ *request, err error) {
+	q.Sender, err = t.Users.Get(ctx, q.User)
+	return &request{*q, t}, err
+}
+
 // Handle applies a request, and returns the status of its execution once that is committed.
-func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
-	if err := scope.CheckExecution(q.Execution); err != nil {
+func (t *Table) Handle(ctx context.Context, sent wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+	if err := scope.CheckExecution(sent.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	if err := t.identify(ctx, &q); err != nil {
+	q, err := newRequest(ctx, t, &sent)
+	if err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	status, err := t.apply(ctx, q)
+	status, err := q.apply(ctx)
 	if item := archivedItem(err); item != nil {
-		return archiveReader{t}.handle(ctx, &q, item)
+		return archiveReader{t}.handle(ctx, q, item)
 	}
 	return status, err
 }
 
-// apply is like Handle for an execution that is not in the history.
-func (t *Table) apply(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+// apply is like Table.Handle for an execution that is not in the history.
+func (q *request) apply(ctx context.Context) (protocol.ExecutionStatus, error) {
 	if q.Start != nil {
-		s := t.parseStart(&q)
-		status, err := t.commitStart(ctx, q.Execution, s)
+		s := parseStart(q)
+		status, err := s.commit(ctx, q.Execution)
 		if archivedItem(err) == nil {
 			s.endSpan(err)
 		}
@@ -46,31 +60,37 @@ func (t *Table) apply(ctx context.Context, q wire.ExecutionRequest) (protocol.Ex
 			return status, err
 		}
 	}
-	if err := t.skip(ctx, &q); err != nil {
+	if err := q.skip(ctx); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	isDuplicate, err := t.signal(ctx, &q)
+	isDuplicate, err := q.signal(ctx)
 	if err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	status, err := t.await(ctx, q)
+	status, err := q.await(ctx)
 	status.IsDuplicate = isDuplicate
 	if q.Close != nil && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
-		if _, err := t.await(ctx, wire.ExecutionRequest{Execution: q.Execution}); err == nil {
-			return t.await(ctx, q)
+		if _, err := statusRequest(q.table, q.Execution).await(ctx); err == nil {
+			return q.await(ctx)
 		}
 	}
 	if err == nil {
-		err = cmp.Or(t.addSignals(ctx, &status), t.addPayloads(ctx, &status, &q))
+		err = cmp.Or(q.addSignals(ctx, &status), q.addPayloads(ctx, &status))
 	}
 	return status, err
 }
 
+// statusRequest returns an unrestricted request that changes nothing.
+func statusRequest(t *Table, id string) *request {
+	return &request{wire.ExecutionRequest{Execution: id}, t}
+}
+
 // await applies q, and returns the status once the execution has finished or q's wait has ended.
-func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+func (q *request) await(ctx context.Context) (protocol.ExecutionStatus, error) {
+	t, q := q.table, new(*q) // its wait changes
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
-	v, err := t.observe(ctx, &q, t.changeOf(&q), time.Now())
+	v, err := q.observe(ctx, q.change(), time.Now())
 	for err == nil && v.changed != nil {
 		ended := protocol.ExecutionStatus{Execution: v.status.Execution, State: v.status.State, Finished: true, StartedAt: v.status.StartedAt}
 		changed := v.changed
@@ -89,7 +109,7 @@ func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.Ex
 			return v.status, publish.ErrShardMoving
 		}
 		if err == nil {
-			v, err = t.observe(ctx, &q, nil, time.Now())
+			v, err = q.observe(ctx, nil, time.Now())
 		}
 		if q.Cancel && protocol.CodeOf(err) == protocol.CodeNotFound { // a diagnostic execution leaves no summary
 			return ended, nil
@@ -100,7 +120,8 @@ func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.Ex
 
 // observe takes a snapshot and returns the resulting status. It first calls change, unless that is nil.
 // Its queries end shardenv.QueryTimeout after began.
-func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error, began time.Time) (view, error) {
+func (q *request) observe(ctx context.Context, change func(*run) error, began time.Time) (view, error) {
+	t := q.table
 	var (
 		c       *snapshot
 		v       view
@@ -115,16 +136,16 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 		if change != nil {
 			refusal = change(r)
 		}
-		if refusal == nil && q.WaitMs > 0 && r.State == protocol.ExecutionRunning && t.isBusy(r) {
-			v.changed = t.watch(r, q) // the request is going to wait, so it needs no status yet
+		if refusal == nil && q.WaitMs > 0 && r.State == protocol.ExecutionRunning && t.counter.isBusy(r) {
+			v.changed = q.watch(r) // the request is going to wait, so it needs no status yet
 			t.awaitCommit(r, done)
 			return
 		}
-		if c = t.count(r); c.isPartial && q.WaitMs > 0 && !c.mayBeIdle() && !r.State.HasEnded() && r.State != "" {
+		if c = t.counter.count(r); c.isPartial && q.WaitMs > 0 && !c.mayBeIdle() && !r.State.HasEnded() && r.State != "" {
 			c.isPartial, c.isStale = false, true // the request is going to wait, so it needs no counts yet
 		}
 		if refusal == nil && !c.isPartial {
-			v, refusal = t.view(r, c, q)
+			v, refusal = q.view(r, c)
 		}
 		t.awaitCommit(r, done)
 	})
@@ -134,8 +155,8 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 		t.Services.complete(querying, c)
 		err = t.Shard.Call(ctx, func(done func()) {
 			r := t.lookup(q.Execution)
-			t.revalidate(r, c)
-			v, refusal = t.view(r, c, q)
+			t.counter.revalidate(r, c)
+			v, refusal = q.view(r, c)
 			t.awaitCommit(r, done)
 		})
 	}
@@ -145,36 +166,28 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 	return v, refusal
 }
 
-// awaitCommit calls done once r's record is committed, which a check may have left to a later commit.
-func (t *Table) awaitCommit(r *run, done func()) {
-	if r.uncommitted > 0 {
-		t.Ledger.Flush()
-	}
-	r.afterCommit(done)
-}
-
-// changeOf returns the function that applies q on the shard's goroutine, or nil if q changes nothing.
-func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
+// change returns the function that applies q on the shard's goroutine, or nil if q changes nothing.
+func (q *request) change() func(*run) error {
 	switch {
 	case q.Cancel:
-		return func(r *run) error { return t.cancel(r, q) }
+		return q.cancel
 	case q.Close != nil:
-		e := t.parseClose(q)
-		return func(r *run) error { return t.close(r, e) }
+		return new(parseClose(q)).close
 	default:
 		return nil
 	}
 }
 
-func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error) {
-	t.conclude(r, c)
+func (q *request) view(r *run, c *snapshot) (view, error) {
+	t := q.table
+	conclusion{t, r, c}.draw()
 	if err := t.checkRequest(r, q.Sender); err != nil { // r may have started or moved since observe has checked it
 		return view{}, err
 	}
 	switch {
 	case q.Minimal && q.Result && r.State == protocol.ExecutionSucceeded:
 		v := view{status: r.minimalStatus()}
-		v.status.Result = t.cachedOutput(r)
+		v.status.Result = q.cachedOutput()
 		return v, nil
 	case r.State != "":
 	case c.doubt != "":
@@ -183,50 +196,40 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 		return view{}, protocol.Errorf(protocol.CodeNotFound,
 			"execution %s has never had a message, or its summary has expired: check the id, and wait for it only after its first publish is confirmed", r.id)
 	}
-	v := view{status: t.status(r, c)}
-	t.addDetails(&v.status, r)
+	v := view{status: t.reporter.status(r, c)}
+	t.reporter.addDetails(&v.status, r)
 	if v.status.Finished && c.isSettling && r.State == protocol.ExecutionOpen {
 		t.flush(r)
 	}
 	if q.WaitMs > 0 && (!v.status.Finished || q.Cancel && v.status.DeletionPending) {
-		v.changed = t.watch(r, q)
+		v.changed = q.watch(r)
 	}
 	if q.Result && r.State == protocol.ExecutionSucceeded {
-		v.status.Result = t.cachedOutput(r)
+		v.status.Result = q.cachedOutput()
 	}
 	return v, nil
 }
 
+// waiters is the part of a run for which requests wait.
+type waiters struct {
+	changed     chan struct{} // closed when a waiting request should look again; nil if none waits
+	waitedUntil int64         // when the last waiting request ends, as a clock.Clock value
+}
+
 // watch returns the channel that is closed when q, a waiting request, should observe r again.
-func (t *Table) watch(r *run, q *wire.ExecutionRequest) <-chan struct{} {
+func (q *request) watch(r *run) <-chan struct{} {
 	if r.changed == nil {
 		r.changed = make(chan struct{})
 	}
-	r.waitedUntil = max(r.waitedUntil, t.Clock.Now+q.WaitMs*int64(time.Millisecond))
-	t.checkLater(r, minCheckInterval)
+	r.waitedUntil = max(r.waitedUntil, q.table.Clock.Now+q.WaitMs*int64(time.Millisecond))
+	q.table.checks.later(r, minCheckInterval)
 	return r.changed
 }
 
-// addDetails adds r's settings, trace and timings to its status.
-func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
-	t.retention.describe(s, r)
-	s.Deadline, s.RerunOf, s.TraceID, s.FinalRoute = timeOf(r.Deadline), r.RerunOf, r.TraceID, r.FinalRoute
-	if r.State == protocol.ExecutionCancelled {
-		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
+// notify wakes the waiting requests.
+func (w *waiters) notify() {
+	if w.changed != nil {
+		close(w.changed)
+		w.changed = nil
 	}
-	for i := range s.Routes {
-		route := &s.Routes[i]
-		if timing := r.Timings[route.Route]; timing != nil {
-			route.FirstStartedAt, route.LastFinishedAt = timeOf(timing.First), timeOf(timing.Last)
-			route.HandlerMs = (time.Duration(timing.Micros) * time.Microsecond).Milliseconds()
-		}
-	}
-}
-
-// exec is the shard's shardhost.Executor.
-func (t *Table) exec(ctx context.Context, f func()) error {
-	return t.Shard.Call(ctx, func(done func()) {
-		f()
-		done()
-	})
 }

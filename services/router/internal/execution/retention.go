@@ -73,7 +73,7 @@ func (rt *retention) tick() {
 			break
 		}
 		if rt.evictSkips(s) {
-			t.touch(t.activate(t.lookup(s.execution())))
+			t.checks.touch(t.activate(t.lookup(s.execution())))
 			continue
 		}
 		rt.warnOfEviction(s)
@@ -107,7 +107,7 @@ func (rt *retention) deletePayloads(s *summary) {
 	rt.evict(s)
 	t.Ledger.DeleteRecords(s.execution(), retainedRecords...)
 	if s.hasSkips {
-		t.touch(t.activate(t.lookup(s.execution())))
+		t.checks.touch(t.activate(t.lookup(s.execution())))
 	}
 }
 
@@ -126,13 +126,13 @@ func (rt *retention) expire(s *summary) {
 	t, id := rt.table, s.execution()
 	// A released execution has nothing in its record that isClean needs, and decoding that is slow.
 	r := cmp.Or(t.active[id], &run{id: id, Application: s.key.group.application})
-	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id) {
+	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.remains.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id) {
 		rt.evicted.Add(expiry{t.Clock.Now + int64(MinRetention), s.key})
-		t.touch(t.activate(t.lookup(id)))
+		t.checks.touch(t.activate(t.lookup(id)))
 		return
 	}
 	rt.remove(s)
-	t.forget(r)
+	t.cleaner.forget(r)
 }
 
 // describe sets the fields of r's status that depend on its retention.

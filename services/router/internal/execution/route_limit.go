@@ -10,12 +10,18 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Much of the work for an execution visits each of its routes, so Table.MaxRoutes bounds the time for which one
-// execution can occupy its shard. The routes that an execution already has stay usable whatever their number.
+// RouteLimit limits the routes of each execution. Much of the work for an execution visits each of its routes, so the limit
+// bounds the time for which one execution can occupy its shard. The routes that it already has stay usable whatever their number.
+type RouteLimit struct {
+	Max int
 
-// CheckRoutes returns LIMIT_EXCEEDED if the given queues would take one of their executions above MaxRoutes, and
+	table *Table
+}
+
+// Check returns LIMIT_EXCEEDED if the given queues would take one of their executions above Max, and
 // FORBIDDEN unless u may use those executions.
-func (t *Table) CheckRoutes(u *wire.User, queueNames []string) error {
+func (rl *RouteLimit) Check(u *wire.User, queueNames []string) error {
+	t := rl.table
 	byExecution := make(map[string][]string)
 	for _, name := range queueNames {
 		if _, isInAll := scope.RouteOfAllExecutions(name); !isInAll && scope.ExecutionOf(name) != "" {
@@ -25,7 +31,7 @@ func (t *Table) CheckRoutes(u *wire.User, queueNames []string) error {
 	}
 	for id, names := range byExecution {
 		slices.Sort(names)
-		if err := cmp.Or(t.CheckOwner(id, u), t.checkRoutes(t.lookup(id), slices.Compact(names)...)); err != nil {
+		if err := cmp.Or(t.CheckOwner(id, u), rl.check(t.lookup(id), slices.Compact(names)...)); err != nil {
 			return err
 		}
 	}
@@ -34,22 +40,23 @@ func (t *Table) CheckRoutes(u *wire.User, queueNames []string) error {
 
 // CheckFollowUps returns EXECUTION_CLOSED or LIMIT_EXCEEDED unless a handler of the queue parent may emit messages to
 // the queues that are the keys of targets.
-func (t *Table) CheckFollowUps(parent string, targets map[string]int64) error {
+func (rl *RouteLimit) CheckFollowUps(parent string, targets map[string]int64) error {
+	t := rl.table
 	r := t.of(parent)
 	switch {
 	case r == nil || r.isSealed():
 		return t.CheckOpen(parent, parent)
-	case r.routeCount()+len(targets) <= t.MaxRoutes:
+	case r.routeCount()+len(targets) <= rl.Max:
 		return nil
 	default:
-		return t.checkRoutes(r, slices.Sorted(maps.Keys(targets))...)
+		return rl.check(r, slices.Sorted(maps.Keys(targets))...)
 	}
 }
 
-// checkRoutes is like CheckRoutes for distinct queues of r.
-func (t *Table) checkRoutes(r *run, queueNames ...string) error {
+// check is like Check for distinct queues of r.
+func (rl *RouteLimit) check(r *run, queueNames ...string) error {
 	count := r.routeCount()
-	if count+len(queueNames) <= t.MaxRoutes {
+	if count+len(queueNames) <= rl.Max {
 		return nil
 	}
 	for _, name := range queueNames {
@@ -57,29 +64,29 @@ func (t *Table) checkRoutes(r *run, queueNames ...string) error {
 			continue
 		}
 		count++
-		if count > t.MaxRoutes {
+		if count > rl.Max {
 			return protocol.Errorf(protocol.CodeLimitExceeded, "route %q would exceed the limit of %d routes in execution %s, and nothing was stored: "+
-				"use message groups instead of a route per key, divide the work among executions, or raise limits.execution_routes", scope.Template(name), t.MaxRoutes, r.id)
+				"use message groups instead of a route per key, divide the work among executions, or raise limits.execution_routes", scope.Template(name), rl.Max, r.id)
 		}
 	}
 	return nil
 }
 
-// ReserveRoute counts a route toward MaxRoutes because it has a message that is not in its queue yet: that of a join or
+// Reserve counts a route toward Max because it has a message that is not in its queue yet: that of a join or
 // the final stage. The later creation of the queue cannot be refused.
-func (t *Table) ReserveRoute(queueName string) {
-	if r := t.of(queueName); r != nil && !r.hasRoute(queueName) {
+func (rl *RouteLimit) Reserve(queueName string) {
+	if r := rl.table.of(queueName); r != nil && !r.hasRoute(queueName) {
 		r.reserved.add(queueName)
 	}
 }
 
-// restoreReservations reserves the routes of r's joins and final stage.
-func (t *Table) restoreReservations(r *run) {
-	for route := range t.Joins.Held(r.id) {
-		t.ReserveRoute(scope.ScopedName(r.id, route))
+// restore reserves the routes of r's joins and final stage.
+func (rl *RouteLimit) restore(r *run) {
+	for route := range rl.table.Joins.Held(r.id) {
+		rl.Reserve(scope.ScopedName(r.id, route))
 	}
 	if r.Final != nil {
-		t.ReserveRoute(r.Final.Queue)
+		rl.Reserve(r.Final.Queue)
 	}
 }
 

@@ -21,7 +21,7 @@ const maxReplacements = 128
 // the old one, and runs that message again. A repetition of the request completes it after a crash.
 type replacement struct {
 	table   *Table
-	request *wire.ExecutionRequest
+	request *request
 	signal  *signal.Signal
 
 	// newest is the key of the newest result to replace, or 0 before the first batch. It excludes the request's own results.
@@ -39,7 +39,7 @@ type failedWait struct {
 // run reports whether it has found a failed message.
 func (rp *replacement) run(ctx context.Context) (isReplaced bool, _ error) {
 	for {
-		if err := rp.table.commitChange(ctx, rp.request, rp.stageBatch); err != nil || len(rp.batch) == 0 {
+		if err := rp.request.commitChange(ctx, rp.stageBatch); err != nil || len(rp.batch) == 0 {
 			return isReplaced, err
 		}
 		isReplaced = true
@@ -56,7 +56,7 @@ func (rp *replacement) run(ctx context.Context) (isReplaced bool, _ error) {
 
 func (rp *replacement) stageBatch(r *run) error {
 	t := rp.table
-	if rp.batch = nil; !t.isTracked(r) {
+	if rp.batch = nil; !r.isTracked() {
 		return nil
 	}
 	all := rp.findFailed(r)

@@ -25,19 +25,18 @@ func (a *API) signal(ctx context.Context, id string, q clientwire.ExecutionSigna
 }
 
 // signal returns once the signal of q, if it has one, is committed. It reports whether the execution already had it.
-func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplicate bool, err error) {
+func (q *request) signal(ctx context.Context) (isDuplicate bool, err error) {
 	if q.Signal == nil {
 		return false, nil
 	}
-	s := signalOf(q)
 	if q.Signal.Replace {
-		if isReplaced, err := (&replacement{table: t, request: q, signal: s}).run(ctx); isReplaced || err != nil {
+		if isReplaced, err := (&replacement{table: q.table, request: q, signal: q.sentSignal()}).run(ctx); isReplaced || err != nil {
 			return false, err
 		}
 	}
 	var duplicate bool // the shard can set it after ctx has ended
-	if err := t.commitChange(ctx, q, func(r *run) (err error) {
-		duplicate, err = t.stageSignal(r, t.Signals, s, q.Signal.Replace)
+	if err := q.commitChange(ctx, func(r *run) (err error) {
+		duplicate, err = q.stageSignal(r, q.table.Signals)
 		return err
 	}); err != nil {
 		return false, err
@@ -45,12 +44,13 @@ func (t *Table) signal(ctx context.Context, q *wire.ExecutionRequest) (isDuplica
 	return duplicate, nil
 }
 
-func signalOf(q *wire.ExecutionRequest) *signal.Signal {
+func (q *request) sentSignal() *signal.Signal {
 	return &signal.Signal{Execution: q.Execution, Name: q.Signal.Name, ID: q.Signal.ID, Value: q.Signal.Value, RequestID: q.RequestID}
 }
 
 // commitChange calls change with the execution of q, and returns its error once the execution's changes are committed.
-func (t *Table) commitChange(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error) error {
+func (q *request) commitChange(ctx context.Context, change func(*run) error) error {
+	t := q.table
 	var refusal error
 	if err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(q.Execution)
@@ -64,21 +64,22 @@ func (t *Table) commitChange(ctx context.Context, q *wire.ExecutionRequest, chan
 	return refusal
 }
 
-// stageSignal stages s for r, unless it is among the known signals. A replacement that has found no failed message must be
+// stageSignal stages the signal of q for r, unless it is among the known signals. A replacement that has found no failed message must be
 // a repetition.
-func (t *Table) stageSignal(r *run, known *signal.Table, s *signal.Signal, isReplacement bool) (isDuplicate bool, _ error) {
+func (q *request) stageSignal(r *run, known *signal.Table) (isDuplicate bool, _ error) {
+	t, s, isReplacement := q.table, q.sentSignal(), q.Signal.Replace
 	isSent, isDuplicate, err := known.Find(s)
 	switch {
 	case r.State == "":
 		return false, protocol.Errorf(protocol.CodeNotFound, "execution %s has never had a message, or its summary has expired, and %v was not stored: check the id", r.id, s)
 	case isSent:
 		return isDuplicate, nil
-	case isReplacement && t.isTracked(r):
+	case isReplacement && r.isTracked():
 		return false, protocol.Errorf(protocol.CodeConflict, "no dead letter or handed-back message of execution %s holds %v, so nothing was replaced: "+
 			"use the name and id of the original signal, and check `waybill execution show`", r.id, s)
 	case err != nil && !isReplacement:
 		return false, err
-	case !t.isTracked(r):
+	case !r.isTracked():
 		return false, protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and %v was not stored: check the id", r.id, r.State, s)
 	}
 	if err := t.Signals.Send(s); err != nil {
@@ -92,13 +93,13 @@ func (t *Table) stageSignal(r *run, known *signal.Table, s *signal.Signal, isRep
 func (t *Table) TakesSignals(id string) bool { return t.lookup(id).TakesSignals }
 
 // addSignals adds the awaited signals to s. Their names may have to be read from the log.
-func (t *Table) addSignals(ctx context.Context, s *protocol.ExecutionStatus) error {
+func (q *request) addSignals(ctx context.Context, s *protocol.ExecutionStatus) error {
 	if !slices.Contains(s.WaitsFor, protocol.WaitSignal) {
 		return nil
 	}
 	var awaited []protocol.AwaitedSignal
-	err := t.Shard.Call(ctx, func(done func()) {
-		t.Signals.Describe(s.Execution, func(all []protocol.AwaitedSignal) {
+	err := q.table.Shard.Call(ctx, func(done func()) {
+		q.table.Signals.Describe(s.Execution, func(all []protocol.AwaitedSignal) {
 			awaited = all
 			done()
 		})

@@ -42,14 +42,15 @@ type skipper struct {
 }
 
 // skip returns once the skips that q requests, if any, are committed.
-func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
+func (q *request) skip(ctx context.Context) error {
+	t := q.table
 	if !q.SkipAll && len(q.Skip) == 0 {
 		return nil
 	}
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {
 		start := func() {
-			s := &skipper{table: t, run: t.lookup(q.Execution), request: q, done: done}
+			s := &skipper{table: t, run: t.lookup(q.Execution), request: &q.ExecutionRequest, done: done}
 			var first []*ledger.Entry
 			if refusal = t.checkRequest(s.run, q.Sender); refusal != nil {
 				done()
@@ -73,7 +74,7 @@ func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
 }
 
 // skipAll starts to skip all failed items of r.
-func (t *Table) skipAll(r *run) {
+func skipAll(t *Table, r *run) {
 	s := &skipper{table: t, run: r, request: &wire.ExecutionRequest{SkipAll: true}, done: func() {}}
 	r.skips++
 	s.step(t.Items.Next(r.id, &s.selection))
@@ -101,7 +102,7 @@ func (s *skipper) step(batch []*ledger.Entry) {
 	t, r := s.table, s.run
 	if len(batch) == 0 {
 		r.skips--
-		t.touch(r)
+		t.checks.touch(r)
 		t.awaitCommit(r, s.done)
 		return
 	}
@@ -112,7 +113,7 @@ func (s *skipper) step(batch []*ledger.Entry) {
 	t.flush(r)
 	r.afterCommit(func() {
 		var next []*ledger.Entry
-		if s.request.SkipAll && t.isTracked(r) {
+		if s.request.SkipAll && r.isTracked() {
 			next = t.Items.Next(r.id, &s.selection)
 		}
 		s.step(next)

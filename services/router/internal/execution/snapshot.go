@@ -1,19 +1,15 @@
 package execution
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// snapshot counts the messages of an execution. Table.count adds those in the shard. If the snapshot is partial,
+// snapshot counts the messages of an execution. counter.count adds those in the shard. If the snapshot is partial,
 // Services.complete then adds the others, outside the shard's goroutine.
 //
 // A message enters or leaves another place only by way of the shard, or by being discarded there. If the shard has
@@ -33,7 +29,7 @@ type snapshot struct {
 	doubt       string // see protocol.ExecutionStatus.PartialReason
 
 	run               int64 // see wire.HoldingsRequest
-	isTracked         bool  // see Table.isTracked
+	isTracked         bool  // see run.isTracked
 	isConfirmed       bool  // see wire.HoldingsRequest.Confirm
 	isRedriving       bool  // see wire.HoldingsReply
 	isBrokerDown      bool
@@ -54,7 +50,7 @@ type routeSnapshot struct {
 	brokers       []queue.RemoteQueue
 	expected      queue.Expectation // unset if the shard itself holds messages of the queue
 	isMissing     bool              // its brokers have lost messages
-	isHeldBack    bool              // see Table.isHeldBack
+	isHeldBack    bool              // see counter.isHeldBack
 	onBrokers     int64             // its pending items; like expected, 0 if the shard holds any
 	deadItems     int64             // the part of Failed that was dead-lettered
 	blocked       int64             // the part of Ready that waits for failed items
@@ -148,139 +144,4 @@ func (c *snapshot) usedRoutes() []string {
 		return c.routes[name].ExecutionCounts == protocol.ExecutionCounts{Consumers: c.routes[name].Consumers}
 	})
 	return names[:min(len(names), protocol.MaxStatusRoutes)]
-}
-
-// count counts r's messages in the shard.
-func (t *Table) count(r *run) *snapshot {
-	c := &snapshot{id: r.id, run: r.Started, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
-	if r.Summary != nil {
-		return c
-	}
-	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
-	c.isTracked, c.sparesDeadLetters, c.waits = t.isTracked(r), r.sparesDeadLetters(), t.waitsForSignals(r)
-	for _, name := range r.queues {
-		t.countQueue(r, c, name)
-		if t.needsDepths(r) && !t.keepsDeadLetters(r, name) { // cleanUp drains such a queue, which can take long
-			t.addBrokers(r, c, name)
-		}
-	}
-	for route, n := range t.Joins.Held(r.id) {
-		c.route(route).Held = n
-	}
-	c.isStale = t.Joins.IsReleasing(r.id)
-	t.countItems(r, c)
-	return c
-}
-
-func (t *Table) countQueue(r *run, c *snapshot, name string) {
-	rc, n := c.route(scope.Template(name)), t.Queues.Counters(name)
-	rc.Published, rc.Acknowledged = int64(n[ledger.Published]), int64(n[ledger.Acknowledged])
-	rc.FailedAttempts, rc.Discarded = int64(n[ledger.Failed]+n[ledger.Rejected]), int64(n[ledger.Discarded])
-	if r.HasForeign {
-		rc.Published += int64(n[ledger.Surplus]) // a foreign message is counted when it is settled
-	}
-	rc.Ready = t.held(name)
-	if q := t.Queues.Lookup(name); q != nil {
-		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
-		rc.Published += t.Queues.Remote.OutboxLen(q)
-		rc.isHeldBack = t.isHeldBack(r, q)
-		rc.Ready, rc.Consumers = max(0, rc.Ready-rc.InFlight-rc.Delayed-rc.InHandover), int64(q.ConsumerCount())
-	} else {
-		rc.Consumers = int64(t.Queues.Routes.ConsumerCount(name))
-	}
-	if at := t.Ledger.Queue(name); at != nil && at.Live > 0 {
-		c.isSettling = true
-	}
-	// On a remote broker, retries, dead letters and redrives are not handovers.
-	c.stamp += uint64(ledger.TotalIn(n)+ledger.TotalOut(n)) + n[ledger.Delivered] + n[ledger.Retried] + n[ledger.DeadLettered] + n[ledger.Redriven]
-	c.isPartial = c.isPartial || n[ledger.HandoversSent] > 0
-}
-
-// needsDepths reports whether a snapshot must query r's remote brokers. An execution that a start request has
-// created was never open to other programs, so its records suffice once its items have finished.
-func (t *Table) needsDepths(r *run) bool {
-	return r.StartDigest == "" || r.HasForeign || !t.isTracked(r) || t.Items.HasRecords(r.id)
-}
-
-// addBrokers adds the remote brokers of a queue to c, with the messages that only the counters can show to be there.
-func (t *Table) addBrokers(r *run, c *snapshot, name string) {
-	rc := c.route(scope.Template(name))
-	if rc.name, rc.brokers = name, t.Queues.Remote.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 && !rc.isHeldBack {
-		rc.expected = t.Queues.Remote.Expect(name)
-		if c.isTracked && !r.HasForeign && !t.Queues.Remote.IsChanging(name) {
-			rc.expected = queue.Expectation{}
-		}
-		n, lost := t.Queues.Counters(name), t.Items.Counts(name).Lost
-		rc.expected.Messages -= lost
-		c.hasLostForeign = c.hasLostForeign || r.HasForeign && int64(n[ledger.WrittenOff]) > t.Items.Counts(name).Total()
-		c.expectsMore = c.expectsMore || rc.expected.Messages > int64(n[ledger.DeadLettered])-int64(n[ledger.Redriven]) && rc.expected.Messages > 0
-	}
-	if pending := t.Queues.Remote.PendingBrokerOf(name); pending != "" {
-		c.doubt = "broker " + pending + " is not connected (check `waybill broker ls`)"
-	} else if rc.expected.Unreliable != "" {
-		c.doubt = "queue " + name + " cannot be counted yet, because " + rc.expected.Unreliable
-	}
-	c.isPartial = c.isPartial || len(rc.brokers) > 0
-}
-
-// held returns the number of a queue's messages that the shard is storing, or has and is not settling.
-func (t *Table) held(name string) int64 {
-	n := t.Ledger.Unsettled(name) + int64(t.Stores.LiveCount(name))
-	if q := t.Queues.Lookup(name); q != nil {
-		n += q.Staged()
-	}
-	return n
-}
-
-// isBusy reports whether the shard itself has a message of r that does not wait for a failed item.
-func (t *Table) isBusy(r *run) bool {
-	for range r.queues {
-		r.busyQueue %= len(r.queues)
-		name := r.queues[r.busyQueue]
-		q := t.Queues.Lookup(name)
-		if q != nil && (q.InFlight() > 0 || q.Staged() > 0) || t.held(name) > t.countBlocked(r, name) && (q == nil || !t.isHeldBack(r, q)) {
-			return true
-		}
-		r.busyQueue++
-	}
-	return false
-}
-
-// isHeldBack reports whether all messages of q wait for r to be resumed, or for the backlog of a later route. That route is
-// active, held back itself, or has only failed items.
-func (t *Table) isHeldBack(r *run, q *queue.Queue) bool {
-	if !r.isClosed() || !t.isTracked(r) || q.InFlight()+q.Deciding() > 0 || q.Staged()+q.InHandover() > 0 {
-		return false
-	}
-	if n := t.Items.Counts(q.Name); n.Absent > 0 || n.Pending+t.held(q.Name) == 0 {
-		return false
-	}
-	if q.IsHaltedBy(r.halt()) {
-		return true
-	}
-	// An acknowledgment that waits would resume a failed execution later.
-	return q.Pressure() != nil && q.Pressure().IsWaiting() && len(t.Ledger.RecordsOf(r.id, ledger.RecordFailure)) > 0 && !t.Shard.HasUnstoredAcks(q)
-}
-
-// revalidate compares a completed snapshot with the shard's present state.
-func (t *Table) revalidate(r *run, c *snapshot) {
-	now := t.count(r)
-	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
-		now.absent != c.absent || now.waits != c.waits || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
-	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
-	c.doubt = cmp.Or(c.doubt, now.doubt)
-	c.isRedriving = c.isRedriving || t.Clock.Now < r.redrivingUntil
-	if c.isRedriving = c.isRedriving && r.isResumed && c.total().Failed > 0; c.isRedriving {
-		c.isStale = true // it would otherwise fail again between any two batches
-	}
-}
-
-// brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".
-func (t *Table) brokerOf(name string) string {
-	for _, r := range t.Stores.Remotes {
-		if r.Store.HasQueue(name) || broker.RecordsQueue(t.Ledger.Metadata(broker.QueueMetadataKey(r.ID, name))) {
-			return r.ID
-		}
-	}
-	return t.Queues.Remote.PendingBrokerOf(name)
 }

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -88,11 +86,11 @@ func withoutTrace(headers map[string]string) map[string]string {
 }
 
 // parseStart prepares q.Start. It is safe for concurrent use.
-func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
+func parseStart(q *request) *start {
 	stored, encodeErr := encodeStart(*q.Start)
-	s := &start{ending: t.parseEnding(q, q.Start.Ending, stored), request: q.Start, stored: stored}
+	s := &start{ending: parseEnding(q, q.Start.Ending, stored), request: q.Start, stored: stored}
 	var err error
-	s.input, err = t.Parser.ParseStart(q.Execution, q.Start)
+	s.input, err = q.table.Parser.ParseStart(q.Execution, q.Start)
 	for i := range s.input {
 		err = cmp.Or(err, checkDestinations(q.Sender, &s.input[i]))
 	}
@@ -181,14 +179,15 @@ func traceOf(m *message.Message) string {
 	return tracing.Parent(m.Headers).TraceID().String()
 }
 
-// commitStart applies s and waits for the commit, after which a status counts the input. It returns a minimal status.
-func (t *Table) commitStart(ctx context.Context, id string, s *start) (protocol.ExecutionStatus, error) {
+// commit applies s and waits for the commit, after which a status counts the input. It returns a minimal status.
+func (s *start) commit(ctx context.Context, id string) (protocol.ExecutionStatus, error) {
+	t := s.table
 	var status protocol.ExecutionStatus
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(id)
 		if refusal = t.checkRequest(r, s.sender); refusal == nil {
-			refusal = t.create(r, s)
+			refusal = s.create(r)
 		}
 		if refusal == nil {
 			status = r.minimalStatus()
@@ -202,7 +201,8 @@ func (t *Table) commitStart(ctx context.Context, id string, s *start) (protocol.
 }
 
 // create stages a running execution with its input in one commit, unless s has already created it.
-func (t *Table) create(r *run, s *start) error {
+func (s *start) create(r *run) error {
+	t := s.table
 	switch {
 	case r.StartDigest == s.digest, r.RerunOf != "" && r.RerunOf == s.request.RerunOf:
 		return nil
@@ -213,13 +213,13 @@ func (t *Table) create(r *run, s *start) error {
 	case r.uncommitted > 0, t.Ledger.Backlog() > maxStartBacklog:
 		return protocol.Errorf(protocol.CodeUnavailable, "the shard of execution %s is busy; the execution was not started: send the request again", r.id)
 	}
-	if err := t.checkRoutes(r, s.queues()...); err != nil {
+	if err := t.Routes.check(r, s.queues()...); err != nil {
 		return err
 	}
-	if err := t.Room.CheckStart(s.user, t.applicationOf(r, s)); err != nil {
+	if err := t.Room.CheckStart(s.user, s.applicationOf(r)); err != nil {
 		return err
 	}
-	t.touch(t.activate(r)) // the check deletes the queues of a refused request
+	t.checks.touch(t.activate(r)) // the check deletes the queues of a refused request
 	b := s.batch(r.id)
 	size, err := t.Stager.AdmitStart(b)
 	if err != nil {
@@ -229,29 +229,30 @@ func (t *Table) create(r *run, s *start) error {
 	if size > t.Ledger.MaxAtomicSize() || len(s.stored) > t.Ledger.MaxPayload() {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, which do not fit into one commit: configure a blob store for large values, or raise the NATS max_payload", size)
 	}
-	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
-	t.schedule(r, t.usageOf(r).Add(ledger.EstimateUsage(b.OtherEntries, b.OtherBytes)))
+	t.Ledger.Atomically(size, func() { err = s.stage(r, b.Input) })
+	t.Meter.schedule(r, t.counter.usageOf(r).Add(ledger.EstimateUsage(b.OtherEntries, b.OtherBytes)))
 	return err
 }
 
 // applicationOf returns the application that r gets if s creates it.
-func (t *Table) applicationOf(r *run, s *start) string {
+func (s *start) applicationOf(r *run) string {
 	if route := s.request.FirstRoute(); route != "" {
 		return scope.ApplicationOf(route)
 	}
-	return t.ownerOf(r, s.sender)
+	return s.table.ownerOf(r, s.sender)
 }
 
-func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error {
-	err := t.storeInput(r, s.user, s.stored)
+func (s *start) stage(r *run, input []*staging.Publication) error {
+	t := s.table
+	err := s.storeInput(r, s.user, s.stored)
 	if err != nil {
 		return err
 	}
-	t.open(r, t.applicationOf(r, s))
+	t.open(r, s.applicationOf(r))
 	t.transition(r, protocol.ExecutionRunning, "", "")
 	s.fill(&r.ExecutionRecord)
-	if err = t.setOnEnd(r, s.OnEnd); s.Final != nil {
-		t.ReserveRoute(s.Final.Route.Queue)
+	if err = s.setOnEnd(r); s.Final != nil {
+		t.Routes.Reserve(s.Final.Route.Queue)
 		err = cmp.Or(err, t.Joins.Hold(s.Final.Route.Queue, &s.Final.Message))
 	}
 	for _, p := range input {
@@ -263,10 +264,4 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 	}
 	t.put(r)
 	return nil
-}
-
-// storeInput stages r's ledger.RecordInput.
-func (t *Table) storeInput(r *run, user string, request []byte) error {
-	m := &message.Message{ID: uuid.New(), PublishedAt: t.Clock.Wall, Publisher: user, Body: request}
-	return t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordInput, Queue: scope.ScopedName(r.id, inputRoute)}, m)
 }

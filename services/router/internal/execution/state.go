@@ -12,7 +12,7 @@ import (
 )
 
 // successors is the life cycle of an execution. A running one enters its state again when its final stage is stored.
-// Table.forget deletes the record of one that has ended, which frees its id.
+// cleaner.forget deletes the record of one that has ended, which frees its id.
 var successors = map[protocol.ExecutionState][]protocol.ExecutionState{
 	"":                        {protocol.ExecutionOpen},
 	protocol.ExecutionOpen:    {protocol.ExecutionRunning, protocol.ExecutionCancelled},
@@ -83,4 +83,13 @@ func (t *Table) halt(r *run) {
 			q.SetHalt(r.halt())
 		}
 	}
+}
+
+func (r *run) isOutOfQuota() bool {
+	return r.State == protocol.ExecutionFailed && r.Reason == protocol.EndQuota
+}
+
+// isTracked reports whether the outcome of r depends on the records of its items.
+func (r *run) isTracked() bool {
+	return r.State != "" && r.State != protocol.ExecutionCancelled && r.Summary == nil
 }

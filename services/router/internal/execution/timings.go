@@ -20,8 +20,22 @@ const (
 	timingBytes = 70
 )
 
-// AddAttempt adds an attempt that has just been acknowledged to the timing of its queue.
-func (t *Table) AddAttempt(queueName string, duration time.Duration) {
+// Timings measures when and for how long the handlers of each route have run, and saves that in the executions' records.
+type Timings struct {
+	table   *Table
+	saves   clock.Alarms[string] // by execution
+	quietAt int64                // see timingQuietDelay
+}
+
+// timingState is the part of a run that Timings uses.
+type timingState struct {
+	hasUnsavedTimings bool
+	hasAllTimings     bool // the record can hold no timing of another route
+}
+
+// Add adds an attempt that has just been acknowledged to the timing of its queue.
+func (ts *Timings) Add(queueName string, duration time.Duration) {
+	t := ts.table
 	r := t.of(queueName)
 	if r == nil || r.State == "" || r.Summary != nil {
 		return
@@ -41,10 +55,10 @@ func (t *Table) AddAttempt(queueName string, duration time.Duration) {
 	}
 	timing.First, timing.Last = min(timing.First, now-duration.Milliseconds()), now
 	timing.Micros += duration.Microseconds()
-	t.quietAt = t.Clock.Now + int64(timingQuietDelay)
+	ts.quietAt = t.Clock.Now + int64(timingQuietDelay)
 	if !r.hasUnsavedTimings {
 		r.hasUnsavedTimings = true
-		t.timingSaves.Set(r.id, t.Clock.Now+int64(timingSaveDelay))
+		ts.saves.Set(r.id, t.Clock.Now+int64(timingSaveDelay))
 	}
 }
 
@@ -55,21 +69,28 @@ func (r *run) timingBytes() (size int) {
 	return size
 }
 
-// nextTimingSave returns when saveTimings must run next.
-func (t *Table) nextTimingSave() int64 {
-	if next := t.timingSaves.Next(); next != clock.Never {
-		return min(next, t.quietAt)
+// markSaved must be called when r's record is staged.
+func (ts *Timings) markSaved(r *run) {
+	r.hasUnsavedTimings = false
+	ts.saves.Remove(r.id)
+}
+
+// nextSave returns when save must run next.
+func (ts *Timings) nextSave() int64 {
+	if next := ts.saves.Next(); next != clock.Never {
+		return min(next, ts.quietAt)
 	}
 	return clock.Never
 }
 
-func (t *Table) saveTimings() {
+func (ts *Timings) save() {
+	t := ts.table
 	horizon := t.Clock.Now
-	if horizon >= t.quietAt {
+	if horizon >= ts.quietAt {
 		horizon += int64(timingSaveDelay)
 	}
 	for range maxAlarmsPerTick {
-		id, ok := t.timingSaves.TakeDue(horizon)
+		id, ok := ts.saves.TakeDue(horizon)
 		if !ok {
 			return
 		}

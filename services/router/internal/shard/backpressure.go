@@ -12,11 +12,11 @@ func (sh *shard) wireBackpressure() {
 	sh.pressure = backpressure.Controller{
 		Clock: &sh.clock, Queues: &sh.queues, Executions: &sh.executions, Admission: &sh.admission, Limits: sh.env.Limits, Items: &sh.items,
 	}
-	sh.room = room.Scheduler{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Executions: &sh.executions, Quotas: &sh.admission, Shards: sh.env.Leases.Total()}
+	sh.room = room.Scheduler{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Executions: &sh.executions.Meter, Quotas: &sh.admission, Shards: sh.env.Leases.Total()}
 }
 
 func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
-	sh.executions.AddAttempt(q.Name, duration)
+	sh.executions.Timings.Add(q.Name, duration)
 	sh.pressure.Acknowledged(q, duration)
 	sh.room.Acknowledged(q)
 }

@@ -50,10 +50,11 @@ func (sh *shard) wireExecutions() {
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, EndJobs: &sh.endJobs, Room: &sh.room, History: &sh.history, Stager: &sh.stager, Reader: &sh.reader,
-		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
-		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
-		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
+		Routes:   execution.RouteLimit{Max: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes))},
+		Services: execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
+		Parser:   sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
 	}
+	sh.executions.Connect()
 	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions, Joins: &sh.joins}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{

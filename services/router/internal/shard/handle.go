@@ -458,7 +458,7 @@ func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.Val
 			}
 		}
 		reply, err := sh.inspector.Validate(q)
-		done(reply, cmp.Or(err, sh.executions.CheckRoutes(user, names)))
+		done(reply, cmp.Or(err, sh.executions.Routes.Check(user, names)))
 	})
 	if err != nil {
 		return reply, err

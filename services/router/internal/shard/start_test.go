@@ -67,9 +67,9 @@ func TestDeadline_SparesFailedExecution(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionRunning)
-	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, "no room") })
+	f.run(func(sh *shard) { sh.executions.Meter.FailForQuota(runID, "no room") })
 	f.tickAfter(2 * time.Hour)
-	f.run(func(sh *shard) { sh.executions.ResumeAfterQuota(runID) })
+	f.run(func(sh *shard) { sh.executions.Meter.ResumeAfterQuota(runID) })
 	f.tickAfter(3 * time.Hour)
 	shardtest.Equal(t, "deadline", f.wantState(getStatus, protocol.ExecutionRunning).Deadline, time.Time{})
 }

@@ -248,7 +248,7 @@ func isInvalid(err error) bool {
 // store stages b's follow-ups in the ledger, unless it must refuse them.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
 	if b.addsEntries() {
-		if err := em.Executions.CheckFollowUps(b.Queue.Name, b.Targets); err != nil {
+		if err := em.Executions.Routes.CheckFollowUps(b.Queue.Name, b.Targets); err != nil {
 			em.reject(b, err)
 			return true, nil
 		}
@@ -365,7 +365,7 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 		err := em.Joins.StoreResult(b.joinResult)
 		for _, p := range b.messages {
 			if isHeld(p) {
-				em.Executions.ReserveRoute(p.Route.Queue)
+				em.Executions.Routes.Reserve(p.Route.Queue)
 				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message), em.Executions.Signals.Await(&p.Request))
 			} else {
 				err = cmp.Or(err, em.Stager.StoreFollowUp(p))

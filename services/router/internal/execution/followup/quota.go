@@ -62,7 +62,7 @@ func (em *Emitter) changeOf(b *batch) room.Change {
 // admit returns QUOTA_EXCEEDED if b must wait for room.
 func (em *Emitter) admit(b *batch) error {
 	if b.change.Records.Memory > 0 {
-		em.Executions.Schedule(b.Queue.Name)
+		em.Executions.Meter.Schedule(b.Queue.Name)
 	}
 	_, isJoinMessage := em.Joins.Consumed(b.Entry)
 	growth := b.change.Messages.Add(b.change.Records).Add(ledger.EstimateUsage(-1, 0))

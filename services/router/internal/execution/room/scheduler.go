@@ -41,7 +41,7 @@ type Scheduler struct {
 // Ledger is the part of ledger.Ledger that a Scheduler uses.
 type Ledger interface{ Backlog() int }
 
-// Executions is the part of execution.Table that a Scheduler uses.
+// Executions measures and stops runs. execution.Meter implements it.
 type Executions interface {
 	// Measure updates r.Measurement. It returns false if the execution has ended for good.
 	Measure(r *Run) bool
