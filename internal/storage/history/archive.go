@@ -145,7 +145,7 @@ func (a *Archive) add(b *batch, t table) {
 	}
 	a.lastNumber++
 	b.number, b.bounds = a.lastNumber, bounds{firstStart: math.MaxInt64, lastStart: math.MinInt64, firstEnd: math.MaxInt64}
-	for key, e := range t.from(0) {
+	for key, e := range t.rows() {
 		a.index.add(slot{hashOf(key), b.number})
 		b.firstStart, b.lastStart, b.lastExpiry = min(b.firstStart, e.Started), max(b.lastStart, e.Started), max(b.lastExpiry, e.Expires)
 		if b.states |= 1 << e.State; e.position != noValue {
@@ -157,7 +157,7 @@ func (a *Archive) add(b *batch, t table) {
 
 // remove reverses add.
 func (a *Archive) remove(b *batch) {
-	for key := range a.tableOf(b).from(0) {
+	for key := range a.tableOf(b).rows() {
 		a.index.remove(slot{hashOf(key), b.number})
 	}
 	delete(a.batches, b.number)

@@ -3,12 +3,8 @@ package history
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"iter"
-	"slices"
-	"sort"
 
 	"github.com/waybill-mq/waybill/internal/storage/pbwire"
 )
@@ -32,8 +28,19 @@ type Entry struct {
 	// State is a number below 8 by which a Page can select.
 	State                   uint8
 	Started, Ended, Expires int64
+	// Brief is empty in the result of Archive.Find.
+	Brief Brief
 
 	position int // of its value in the batch, or noValue
+}
+
+// Brief is the part of a value that a listing shows. A page in the order of random keys would otherwise read one batch for each
+// row. A batch drops the briefs that do not fit, and the listing must then read their values.
+type Brief struct {
+	// Shared is likely to be the same for many items of a batch, which stores it once. It is empty if there is no brief.
+	Shared string
+	// Own is short, because it takes memory for each item.
+	Own string
 }
 
 // noValue is the position of a pruned execution whose id must stay taken for a while.
@@ -98,104 +105,4 @@ func decodeDescriptor(b []byte) (d descriptor, _ error) {
 		return descriptor{}, cmp.Or(f.Err, errInvalidDescriptor)
 	}
 	return d, nil
-}
-
-// table holds entries in the order of their keys, and is searched without decoding it. It consists of a base time of 8
-// bytes, the number of rows, the offset of each row, and the rows. Counts, offsets and the length of a key take 2 bytes. A row has its
-// key, its state, and varints for its position and its times.
-type table []byte
-
-const (
-	tableHeaderBytes = 10
-	rowNumbers       = 4
-	// maxRowOverhead is an upper bound on the size of a row and its offset, excluding the key.
-	maxRowOverhead = 5 + 2 + 3*binary.MaxVarintLen64
-)
-
-// newTable sorts and encodes entries, which must fit into 64 KiB.
-func newTable(entries []Entry) table {
-	if len(entries) == 0 {
-		return nil
-	}
-	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.Key, b.Key) })
-	base := entries[0].Ended
-	t := binary.LittleEndian.AppendUint64(nil, uint64(base))
-	t = binary.LittleEndian.AppendUint16(t, uint16(len(entries)))
-	t = append(t, make([]byte, 2*len(entries))...)
-	for i, e := range entries {
-		binary.LittleEndian.PutUint16(t[tableHeaderBytes+2*i:], uint16(len(t)))
-		t = append(append(binary.LittleEndian.AppendUint16(t, uint16(len(e.Key))), e.Key...), e.State)
-		for _, n := range [rowNumbers]int64{int64(e.position), e.Ended - base, e.Ended - e.Started, e.Expires - e.Ended} {
-			t = binary.AppendVarint(t, n)
-		}
-	}
-	return t
-}
-
-func (t table) uint16At(offset int) int { return int(binary.LittleEndian.Uint16(t[offset:])) }
-
-// isValid reports whether the other methods stay within t.
-func (t table) isValid() bool {
-	if len(t) < tableHeaderBytes || len(t) < tableHeaderBytes+2*t.len() {
-		return len(t) == 0
-	}
-	for i := range t.len() {
-		if at := t.uint16At(tableHeaderBytes + 2*i); at+2 > len(t) || at+2+t.uint16At(at) >= len(t) {
-			return false
-		}
-	}
-	return true
-}
-
-func (t table) len() int {
-	if len(t) == 0 {
-		return 0
-	}
-	return t.uint16At(tableHeaderBytes - 2)
-}
-
-// split returns the key of row i, and the bytes that follow it.
-func (t table) split(i int) (key, rest []byte) {
-	at := t.uint16At(tableHeaderBytes+2*i) + 2
-	end := at + t.uint16At(at-2)
-	return t[at:end], t[end:]
-}
-
-// row returns the key of row i, and its entry without the key, which saves an allocation.
-func (t table) row(i int) ([]byte, Entry) {
-	key, rest := t.split(i)
-	state, rest := rest[0], rest[1:]
-	var numbers [rowNumbers]int64
-	for j := range numbers {
-		n, size := binary.Varint(rest)
-		numbers[j], rest = n, rest[max(size, 0):]
-	}
-	ended := int64(binary.LittleEndian.Uint64(t)) + numbers[1]
-	return key, Entry{State: state, position: int(numbers[0]), Ended: ended, Started: ended - numbers[2], Expires: ended + numbers[3]}
-}
-
-// search returns the first row whose key is not below key, or the number of rows.
-func (t table) search(key string) int {
-	return sort.Search(t.len(), func(i int) bool {
-		other, _ := t.split(i)
-		return string(other) >= key
-	})
-}
-
-// from iterates over the rows from i on, like row.
-func (t table) from(i int) iter.Seq2[[]byte, Entry] {
-	return func(yield func([]byte, Entry) bool) {
-		for n := t.len(); i < n && yield(t.row(i)); {
-			i++
-		}
-	}
-}
-
-func (t table) entries() []Entry {
-	all := make([]Entry, 0, t.len())
-	for key, e := range t.from(0) {
-		e.Key = string(key)
-		all = append(all, e)
-	}
-	return all
 }

@@ -2,8 +2,8 @@
 // (docs/decisions/0099-history-on-disk.md).
 //
 // A batch holds the values of up to a thousand items. It is stored as one or more immutable messages, its parts, in a stream
-// that no shard replays. Its descriptor is a metadata entry in the shard's ledger, and lists the parts and the key and
-// times of each item. A lookup or a listing therefore needs only memory, and reading a value fetches one batch.
+// that no shard replays. Its descriptor is a metadata entry in the shard's ledger, and lists the parts and the key,
+// times and brief of each item. A lookup or a listing therefore needs only memory, and reading a value fetches one batch.
 //
 // The ledger decides what exists. One commit stores a descriptor and deletes the ledger's copies of its items, and a part is
 // deleted only after the commit of a descriptor without items, a tombstone. A shard's previous owner can commit neither.

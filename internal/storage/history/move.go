@@ -39,7 +39,7 @@ func (m *Move) Add(e Entry, head []byte, records ...*ledger.Entry) bool {
 	for _, r := range records {
 		size += int(r.Size) + len(r.Queue.Name) + recordOverhead
 	}
-	if !m.fill.add(e.Key, size) {
+	if !m.fill.add(&e, size) {
 		return false
 	}
 	e.position = len(m.entries)

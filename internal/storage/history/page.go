@@ -23,7 +23,7 @@ type Page struct {
 	States uint8
 
 	items []Item
-	last  *Entry // if set, Limit items do not follow it
+	last  *Entry // if set, Limit items of this page or its origin do not follow it
 }
 
 // Compare orders two entries of the listing.
@@ -62,6 +62,13 @@ func (p *Page) Items() []Item {
 	return p.items
 }
 
+// Branch returns an empty page that collects the executions of another source, if they belong on p.
+func (p *Page) Branch() *Page {
+	branch := *p
+	branch.items = nil
+	return &branch
+}
+
 // source is a batch that may have executions for a page.
 type source struct {
 	*batch
@@ -73,7 +80,7 @@ type source struct {
 // List adds the archive's executions to p. It looks at the bounds of every batch, but only at the rows of those that
 // overlap the page.
 func (a *Archive) List(p *Page) {
-	sources := make([]source, 0, len(a.batches))
+	var sources []source
 	for _, b := range a.batches {
 		if s, ok := a.sourceOf(b, p); ok {
 			sources = append(sources, s)
@@ -86,12 +93,13 @@ func (a *Archive) List(p *Page) {
 		if p.last != nil && p.Compare(&s.bound, p.last) > 0 {
 			return
 		}
-		for key, e := range a.tableOf(s.batch).from(s.row) {
+		for t, row := a.tableOf(s.batch), s.row; row < t.len(); row++ {
+			key, e := t.row(row)
 			if e.Key = string(key); !strings.HasPrefix(e.Key, p.Prefix) || !p.Newest && p.last != nil && e.Key > p.last.Key {
 				break
 			}
 			if e.Expires > now && p.Wants(&e) {
-				p.Add(Item{s.Group, e, s.parts})
+				p.Add(Item{s.Group, t.entry(row), s.parts})
 			}
 		}
 	}
@@ -117,6 +125,9 @@ func (a *Archive) sourceOf(b *batch, p *Page) (_ source, ok bool) {
 	}
 	key, _ := t.split(s.row)
 	if !p.Newest {
+		if p.last != nil && string(key) > p.last.Key {
+			return source{}, false
+		}
 		s.bound.Key = string(key)
 	}
 	return s, strings.HasPrefix(string(key), p.Prefix)

@@ -94,8 +94,11 @@ func (r *Resharder) distribute(d *descriptor, drafts map[string]*draft) error {
 			continue
 		}
 		value, shard := valueAt(values, e.position), r.Target(d.Group, e.Key)
+		if len(value) == 0 {
+			e.Brief = Brief{}
+		}
 		to := cmp.Or(drafts[shard], new(draft))
-		for drafts[shard] = to; !to.fill.add(e.Key, len(value)); {
+		for drafts[shard] = to; !to.fill.add(&e, len(value)); {
 			if err := r.flush(shard, d.Group, to); err != nil {
 				return err
 			}

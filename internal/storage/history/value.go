@@ -14,7 +14,7 @@ import (
 const (
 	maxItems      = 1024
 	maxValueBytes = 128 << 10 // before compression; a batch with one item can be larger
-	maxTableBytes = 48 << 10
+	maxTableBytes = 48 << 10  // excluding maxSharedBytes
 	// maxPartBytes fits into a NATS message with any supported max_payload.
 	maxPartBytes = 240 << 10
 	// maxBatchBytes exceeds the largest item, and limits the memory that a crafted backup can take.
@@ -90,8 +90,8 @@ func unpack(parts [][]byte) (values [][]byte, _ error) {
 type fill struct{ items, tableBytes, valueBytes int }
 
 // add counts an item and returns true, unless the batch has no room for it.
-func (f *fill) add(key string, valueBytes int) bool {
-	next := fill{f.items + 1, f.tableBytes + len(key) + maxRowOverhead, f.valueBytes + valueBytes}
+func (f *fill) add(e *Entry, valueBytes int) bool {
+	next := fill{f.items + 1, f.tableBytes + len(e.Key) + len(e.Brief.Own) + maxRowOverhead, f.valueBytes + valueBytes}
 	if f.items > 0 && (next.items > maxItems || next.tableBytes > maxTableBytes || next.valueBytes > maxValueBytes) {
 		return false
 	}

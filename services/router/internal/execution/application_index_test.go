@@ -29,6 +29,8 @@ func (s *stepCounter) Call(_ context.Context, f func(done func())) error {
 func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 	shard := &stepCounter{}
 	table := &Table{Shard: shard, History: &history.Archive{Now: func() int64 { return 0 }}}
+	table.Connect()
+	defer table.Close()
 	add := func(id, application string) *run {
 		r := table.activate(&run{id: id, State: protocol.ExecutionOpen, Application: application})
 		table.byApplication.add(r)
@@ -44,9 +46,9 @@ func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 	own := add("own", "shop")
 	addEnded("ended", "shop")
 	list := func(applications ...string) int {
-		l := listing{selection: history.Page{Limit: math.MaxInt32, States: math.MaxUint8, Applications: applications}}
+		l := listing{selection: history.Page{Limit: math.MaxInt32, States: math.MaxUint8, Applications: applications}, tables: make(map[string]*Table)}
 		l.collect(t.Context(), table)
-		return len(l.rows)
+		return len(l.selection.Items())
 	}
 	if got := list("shop"); got != 2 || shard.steps != 2 {
 		t.Errorf("got %d executions in %d steps, want 2 in one step for the ledger and one for the history", got, shard.steps)

@@ -28,6 +28,8 @@ func stateNumber(s protocol.ExecutionState) uint8 { return uint8(slices.Index(st
 type archived struct {
 	item  history.Item
 	value history.Value // empty in an outline, and if it was pruned or lost
+	// isBrief means that its record comes from its history.Brief, and value was not read.
+	isBrief bool
 }
 
 // outlineOf returns what is known of an execution without reading its batch.
@@ -54,7 +56,7 @@ func (a *archived) body(kind ledger.RecordKind) (_ []byte, ok bool) {
 // hasPayloads reports whether the input and the result of r are still kept.
 func (a *archived) hasPayloads(r *run, nowMs int64) bool {
 	_, hasInput := a.body(ledger.RecordInput)
-	return a.value.Head != nil && nowMs < r.keptUntil() && (hasInput || !r.keepsPayloads())
+	return nowMs < r.keptUntil() && (a.isBrief || a.value.Head != nil && (hasInput || !r.keepsPayloads()))
 }
 
 // archivedError interrupts a request whose execution is in the history.
@@ -90,11 +92,29 @@ func (ar archiveReader) read(ctx context.Context, withBodies bool, items ...hist
 	})
 }
 
+// readForListing is like read without bodies, but reads only the items that have no brief.
+func (ar archiveReader) readForListing(ctx context.Context, items []history.Item) ([]*run, error) {
+	runs := make([]*run, len(items))
+	var others []history.Item
+	for i := range items {
+		if runs[i] = fromBrief(&items[i]); runs[i] == nil {
+			others = append(others, items[i])
+		}
+	}
+	read, err := ar.read(ctx, false, others...)
+	for i := range runs {
+		if runs[i] == nil {
+			runs[i], read = read[0], read[1:]
+		}
+	}
+	return runs, err
+}
+
 // status describes a result of read. It must be called on the shard's goroutine.
 func (ar archiveReader) status(r *run) protocol.ExecutionStatus {
 	s := ar.table.reporter.status(r, nil)
 	ar.table.reporter.addDetails(&s, r)
-	if r.archived.value.Head == nil {
+	if r.archived.value.Head == nil && !r.archived.isBrief {
 		s.Warnings = append(s.Warnings, "its counts, input and result were pruned, or storage damage has removed them")
 	}
 	return s

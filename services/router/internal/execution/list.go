@@ -40,7 +40,9 @@ func List(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (page
 	for _, t := range tables {
 		l.collect(ctx, t)
 	}
-	slices.SortFunc(l.rows, func(a, b *row) int { return l.selection.Compare(&a.item.Entry, &b.item.Entry) })
+	for _, item := range l.selection.Items() {
+		l.rows = append(l.rows, &row{item: item, table: l.tables[item.Key]})
+	}
 	if limit := l.selection.Limit - 1; len(l.rows) > limit {
 		l.rows, page.More = l.rows[:limit], true
 	}
@@ -65,7 +67,8 @@ func List(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (page
 
 // listing is the state of one call of List.
 type listing struct {
-	selection history.Page // empty; its limit includes one row that shows whether another page follows
+	selection history.Page      // its limit includes one row that shows whether another page follows
+	tables    map[string]*Table // by execution
 	rows      []*row
 }
 
@@ -85,12 +88,12 @@ func newListing(q *wire.ExecutionsRequest) (*listing, error) {
 	if q.After != "" {
 		p.After = &history.Entry{Key: execution, Started: started.UnixMilli()}
 	}
-	return &listing{selection: p}, cmp.Or(q.Applications.Check(), err)
+	return &listing{selection: p, tables: make(map[string]*Table)}, cmp.Or(q.Applications.Check(), err)
 }
 
-// collect adds the first rows of t. It adds none if the shard has closed or ctx has ended.
+// collect adds the first executions of t to the selection. It adds none if the shard has closed or ctx has ended.
 func (l *listing) collect(ctx context.Context, t *Table) {
-	p := new(l.selection)
+	p := l.selection.Branch() // the shard can use it after ctx has ended
 	// The sources are in the order in which an execution passes through them, because it can do so during the scan.
 	inLedger := func(yield func(history.Entry) bool) {
 		active := maps.Keys(t.active)
@@ -118,10 +121,11 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 	}) != nil || t.exec(ctx, func() { t.History.List(p) }) != nil {
 		return
 	}
-	items := p.Items()
-	for i := range items {
-		l.rows = append(l.rows, &row{item: items[i], table: t})
+	for _, item := range p.Items() {
+		l.tables[item.Key] = t
+		l.selection.Add(item)
 	}
+	l.selection.Items() // narrows the next branch
 }
 
 // observe sets the status of the rows that are in a ledger.
@@ -151,7 +155,7 @@ func (l *listing) readArchived(ctx context.Context, t *Table) error {
 		return nil
 	}
 	reader := archiveReader{t}
-	runs, err := reader.read(ctx, false, items...)
+	runs, err := reader.readForListing(ctx, items)
 	if err != nil {
 		return err
 	}

@@ -123,6 +123,7 @@ func (m *move) add(s *summary, retention time.Duration) bool {
 	}
 	e.Expires = max(s.ended+retention.Milliseconds(), e.Ended+MinRetention.Milliseconds())
 	record := t.Ledger.Metadata(wire.ExecutionKeyPrefix + id)
+	e.Brief = briefOf(record, &e, len(t.Ledger.RecordsOf(id, ledger.RecordInput)) > 0)
 	if !m.Add(e, record, records...) {
 		return false
 	}

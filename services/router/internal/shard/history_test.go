@@ -76,6 +76,12 @@ func TestHistory_ServesRequestsLikeTheLedger(t *testing.T) {
 		f.must(err)
 		shardtest.Equal(t, "input of a rerun", string(stored.Input[0].Data), "order")
 
+		page, err := execution.List(meshtest.Context(t), []*execution.Table{f.Executions()}, &wire.ExecutionsRequest{})
+		f.must(err)
+		row := want
+		row.Routes = nil
+		shardtest.Equal(t, "listing", fmt.Sprint(page.Executions), fmt.Sprint([]protocol.ExecutionStatus{row}))
+
 		f.wantState(startOrder(clientwire.ExecutionStartRequest{}), protocol.ExecutionSucceeded)
 		f.wantState(wire.ExecutionRequest{Close: &clientwire.Ending{}}, protocol.ExecutionSucceeded)
 		shardtest.Equal(t, "repeated signal", f.wantState(signalOf("1"), protocol.ExecutionSucceeded).IsDuplicate, true)

@@ -137,7 +137,7 @@ func TestControls_TakeStepsOnlyForOwnQueue(t *testing.T) {
 	}
 }
 
-func (f *fixture) limitRoutes(n int) { f.run(func(sh *shard) { sh.executions.MaxRoutes = n }) }
+func (f *fixture) limitRoutes(n int) { f.run(func(sh *shard) { sh.executions.Routes.Max = n }) }
 
 func (f *fixture) isOverLimit(route string) bool {
 	f.t.Helper()
