@@ -1,17 +1,18 @@
 package execution
 
-import "iter"
+import (
+	"iter"
+	"maps"
+	"slices"
+)
 
-// applicationIndex holds the ids of the started, active executions by application, so that listing one application's
+// applicationIndex holds the ids of the started executions that are active or parked, by application, so that listing one application's
 // executions does not visit the others. It may omit those that summaries lists. The zero value is empty.
 type applicationIndex struct {
 	ids map[string]map[string]struct{} // none is empty
 }
 
 func (x *applicationIndex) add(r *run) {
-	if r.Application == "" {
-		return
-	}
 	if x.ids == nil {
 		x.ids = make(map[string]map[string]struct{})
 	}
@@ -28,9 +29,12 @@ func (x *applicationIndex) remove(r *run) {
 	}
 }
 
-// of iterates over the ids of the applications' executions. The index may change during the iteration.
+// of iterates over the ids of the applications' executions, or all if there are none. The index may change during the iteration.
 func (x *applicationIndex) of(applications []string) iter.Seq[string] {
 	return func(yield func(string) bool) {
+		if len(applications) == 0 {
+			applications = slices.Collect(maps.Keys(x.ids))
+		}
 		for _, application := range applications {
 			for id := range x.ids[application] {
 				if !yield(id) {

@@ -33,7 +33,7 @@ func (t *Table) reportOutcome(r *run, reason protocol.EndReason, cause string) {
 }
 
 // HasActive reports whether the shard has an execution that has queues or has not ended.
-func (t *Table) HasActive() bool { return len(t.active) > 0 }
+func (t *Table) HasActive() bool { return len(t.active)+len(t.parking.runs) > 0 }
 
 // InheritedApplications returns the applications of an execution's routes. It returns false if no previous owner of the
 // shard can have delivered its messages.

@@ -1,8 +1,6 @@
 package execution
 
 import (
-	"slices"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/invariant"
@@ -17,6 +15,8 @@ func (t *Table) Check(report *invariant.Report) {
 		report.Forbid(id, "has a summary but has not ended", r.Summary != nil && !r.State.HasEnded())
 		report.Forbid(id, "discards its messages but is not cancelled", r.purging && r.State != protocol.ExecutionCancelled)
 		report.Forbid(id, "is in the history but has been written", r.archived != nil && r.version > 0)
+		_, isIndexed := t.byApplication.ids[r.Application][id]
+		report.Forbid(id, "has no summary but is missing from listings", r.State != "" && r.Summary == nil && !isIndexed)
 		if r.uncommitted > 0 || r.archived != nil {
 			continue
 		}
@@ -28,9 +28,14 @@ func (t *Table) Check(report *invariant.Report) {
 			}
 		}
 	}
+	for id := range t.parking.runs {
+		report.Visit()
+		report.Forbid(id, "is both parked and active", t.active[id] != nil)
+		report.Forbid(id, "is parked but does not only await signals", !t.counter.onlyAwaitsSignals(t.parking.outline(id)))
+	}
 	for name := range t.Queues.Names() {
 		if id := scope.ExecutionOf(name); id != "" {
-			report.Forbid(name, "is not listed in its execution", !slices.Contains(t.QueuesOf(id), name))
+			report.Forbid(name, "is not listed in an active execution", t.active[id] == nil || !t.active[id].queues.has(name))
 		}
 	}
 }

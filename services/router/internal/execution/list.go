@@ -3,7 +3,6 @@ package execution
 import (
 	"cmp"
 	"context"
-	"maps"
 	"math"
 	"slices"
 	"time"
@@ -96,14 +95,16 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 	p := l.selection.Branch() // the shard can use it after ctx has ended
 	// The sources are in the order in which an execution passes through them, because it can do so during the scan.
 	inLedger := func(yield func(history.Entry) bool) {
-		active := maps.Keys(t.active)
-		if len(p.Applications) > 0 {
-			active = t.byApplication.of(p.Applications)
-		}
-		for id := range active {
-			r := t.active[id]
-			isListed := r != nil && r.State != "" && r.archived == nil && (r.Summary == nil || !isDiagnostic(id))
-			if isListed && !yield(history.Entry{Key: id, State: stateNumber(r.State), Started: r.Started}) {
+		for id := range t.byApplication.of(p.Applications) {
+			e, r := history.Entry{Key: id}, t.active[id]
+			if parked, ok := t.parking.runs[id]; ok {
+				e.State, e.Started = stateNumber(protocol.ExecutionRunning), parked.started
+			} else if r != nil && r.State != "" && r.archived == nil && (r.Summary == nil || !isDiagnostic(id)) {
+				e.State, e.Started = stateNumber(r.State), r.Started
+			} else {
+				continue
+			}
+			if !yield(e) {
 				return
 			}
 		}

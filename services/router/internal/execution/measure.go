@@ -61,10 +61,15 @@ func (mt *Meter) restore(r *run) {
 func (mt *Meter) Measure(m *room.Run) bool {
 	t := mt.table
 	r := t.active[m.ID]
+	if r != nil {
+		m.User = r.User
+	} else {
+		r = t.parking.outline(m.ID)
+	}
 	if r == nil || !r.isTracked() {
 		return false
 	}
-	if m.User, m.Size = r.User, t.Ledger.RecordUsage(r.id, growingRecords...); m.CountsMessages {
+	if m.Size = t.Ledger.RecordUsage(r.id, growingRecords...); m.CountsMessages {
 		m.Size = t.counter.usageOf(r).Sub(t.Ledger.RecordUsage(r.id, ledger.RecordValue)) // early signals count like jobs
 	}
 	var successes, setbacks uint64

@@ -65,7 +65,7 @@ func checkDestinations(u *wire.User, messages ...*publish.Request) error {
 
 // UserOf returns the user who is charged for an execution that has queues, or "".
 func (t *Table) UserOf(id string) string {
-	if r := t.active[id]; r != nil {
+	if r := t.find(id); r != nil {
 		return r.User
 	}
 	return ""

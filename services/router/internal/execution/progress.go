@@ -134,10 +134,12 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 		t.checks.later(r, hintInterval)
 	case c.doubt != "" || c.isRedriving || c.total().InHandover > 0:
 		t.checks.later(r, pollInterval)
-	case t.counter.onlyAwaitsSignals(r): // there can be very many of them
+	case !t.counter.onlyAwaitsSignals(r):
+		t.checks.later(r, t.checkLimit(r))
+	case t.parking.park(r, c):
+		delete(t.active, r.id)
+	default: // there can be very many of them
 		r.interval *= 8
 		t.checks.later(r, failedInterval)
-	default:
-		t.checks.later(r, t.checkLimit(r))
 	}
 }

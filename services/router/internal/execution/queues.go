@@ -46,7 +46,7 @@ func (t *Table) Untrack(queueName string) {
 
 // QueuesOf returns the names of an execution's queues. The caller must not modify the slice.
 func (t *Table) QueuesOf(id string) []string {
-	if r := t.active[id]; r != nil {
+	if r := t.find(id); r != nil {
 		return r.queues
 	}
 	return nil

@@ -26,8 +26,9 @@ type Table struct {
 	Routes  RouteLimit
 	Timings Timings
 
-	// active holds the executions that have queues or have not ended. Any other exists only in the ledger or the history.
+	// active and parking hold the executions that have queues or have not ended. Any other exists only in the ledger or the history.
 	active        map[string]*run
+	parking       parking
 	byApplication applicationIndex
 
 	checks    checks
@@ -42,7 +43,7 @@ type Table struct {
 
 // Connect prepares t for use, once its Env is set.
 func (t *Table) Connect() {
-	t.active = make(map[string]*run)
+	t.active, t.parking = make(map[string]*run), parking{Env: &t.Env}
 	t.Meter.table, t.Routes.table, t.Timings.table, t.deadlines.table, t.cleaner.table, t.retention.table = t, t, t, t, t, t
 	t.checks.open(t.Clock, t.Stores)
 	t.remains = remains{&t.Env, &t.retention.summaries}
@@ -133,9 +134,21 @@ func (t *Table) Name() string { return t.Ledger.Name() }
 // Close ends the queries in progress.
 func (t *Table) Close() { t.checks.cancel() }
 
-// lookup returns the state of an execution, without adding it to the active ones.
+// find returns an active execution, or nil. It first activates one that is parked.
+func (t *Table) find(id string) *run {
+	r := t.active[id]
+	if r == nil && len(t.parking.runs) > 0 {
+		if r = t.parking.take(id); r != nil {
+			r.ExecutionRecord = t.load(id).ExecutionRecord
+			t.checks.touch(t.activate(r))
+		}
+	}
+	return r
+}
+
+// lookup is like find, but returns the stored state of any other execution, which it does not activate.
 func (t *Table) lookup(id string) *run {
-	if r := t.active[id]; r != nil {
+	if r := t.find(id); r != nil {
 		return r
 	}
 	return t.load(id)
@@ -162,7 +175,7 @@ func (t *Table) activate(r *run) *run {
 }
 
 // of returns the active execution of a queue, or nil.
-func (t *Table) of(queueName string) *run { return t.active[scope.ExecutionOf(queueName)] }
+func (t *Table) of(queueName string) *run { return t.find(scope.ExecutionOf(queueName)) }
 
 // put stages r's record, or its deletion if r has no State. It returns the size of the record.
 func (t *Table) put(r *run) int {

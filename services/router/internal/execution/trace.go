@@ -7,7 +7,7 @@ import (
 
 // ActiveRecord returns the record of an execution that has queues, which the caller must not modify. It is empty for any other.
 func (t *Table) ActiveRecord(id string) *wire.ExecutionRecord {
-	if r := t.active[id]; r != nil {
+	if r := t.find(id); r != nil {
 		return &r.ExecutionRecord
 	}
 	return new(wire.ExecutionRecord)

@@ -201,9 +201,9 @@ func (t *Table) delete(j *join) {
 		t.finishStep(j)
 		return
 	}
-	delete(j.group.joins, j.number)
+	j.group.joins.remove(j)
 	delete(j.group.recounted, j)
-	if len(j.group.joins) == 0 {
+	if j.group.joins.isEmpty() {
 		delete(t.groups, j.group.execution)
 	}
 }

@@ -73,14 +73,14 @@ func (t *Table) selectWaiting(g *group) (selected []*join) {
 		}
 		return len(selected) < protocol.MaxStatusItems
 	}
-	add(g.joins[message.OutermostJoin])
+	add(g.joins.get(message.OutermostJoin))
 	for j := range g.failing {
 		if !add(j) {
 			break
 		}
 	}
 	for _, e := range t.Ledger.RecordsOf(g.execution, ledger.RecordHeld) {
-		if !add(g.joins[t.Ledger.Membership(e).Consumes]) {
+		if !add(g.joins.get(t.Ledger.Membership(e).Consumes)) {
 			break
 		}
 	}

@@ -63,7 +63,7 @@ type Shard interface {
 // group holds the joins of one execution.
 type group struct {
 	execution string
-	joins     map[uint64]*join
+	joins     joinIndex
 	failing   joinSet // those with failed members
 	recounted joinSet // those whose count of skipped items has not reached their outer joins; see sumSkips
 	held      queueCounts
@@ -242,7 +242,7 @@ func (t *Table) index(e *ledger.Entry) (shouldCache bool) {
 	case ledger.RecordHeld:
 		j = t.getOrCreate(e.Queue.Name, m.Consumes)
 		j.held, shouldCache = e, true
-		j.setOuter(j.group.joins[m.Join])
+		j.setOuter(j.group.joins.get(m.Join))
 	case ledger.RecordResult:
 		j = t.getOrCreate(e.Queue.Name, m.Join)
 		j.results = append(j.results, e)
@@ -261,7 +261,7 @@ func (t *Table) index(e *ledger.Entry) (shouldCache bool) {
 // lookup returns a join, or nil.
 func (t *Table) lookup(execution string, number uint64) *join {
 	if g := t.groups[execution]; g != nil {
-		return g.joins[number]
+		return g.joins.get(number)
 	}
 	return nil
 }
@@ -270,13 +270,13 @@ func (t *Table) getOrCreate(queueName string, number uint64) *join {
 	id := scope.ExecutionOf(queueName)
 	g := t.groups[id]
 	if g == nil {
-		g = &group{execution: id, joins: make(map[uint64]*join)}
+		g = &group{execution: id}
 		t.groups[id] = g
 	}
-	j := g.joins[number]
+	j := g.joins.get(number)
 	if j == nil {
 		j = &join{group: g, number: number}
-		g.joins[number] = j
+		g.joins.add(j)
 	}
 	return j
 }
