@@ -27,7 +27,7 @@ type outcomeSender interface {
 // line enforces the concurrency of a subscription, or of all subscriptions of a client that has a Capacity. Deliveries
 // exceed it because routers prefetch, and because each router and each job queue fills it separately. The line
 // declines the deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router.
-// Holds are released as handlers end, so the routers take turns. See docs/decisions/0047-flow-control.md.
+// Holds are released as handlers end, so the routers take turns. See docs/design/flow-control.md#declines-and-holds.
 //
 // slots.mu guards all fields. Signals are sent while it is locked, so that a release cannot overtake its hold.
 type line struct {

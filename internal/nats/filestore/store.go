@@ -3,7 +3,7 @@
 //
 // The server truncates a block at the first record that it cannot read, and accepts missing blocks. That is correct
 // for the unsynced writes that a power failure loses. Anywhere else it drops confirmed data, and a Raft leader passes
-// the loss on to other nodes. A Store tells the two cases apart; see docs/decisions/0042-storage-damage.md.
+// the loss on to other nodes. A Store tells the two cases apart; see docs/design/node-faults.md#damaged-files.
 package filestore
 
 import (

@@ -26,7 +26,7 @@ import (
 // The server's files are private, so any release can change their format or the order of its writes.
 func TestServerVersion_IsReviewed(t *testing.T) {
 	if reviewed := "2.15.4"; server.VERSION != reviewed {
-		t.Fatalf("got nats-server %s, want %s: check the assumptions in docs/decisions/0042-storage-damage.md and 0086-failing-disks.md, "+
+		t.Fatalf("got nats-server %s, want %s: check the assumptions in docs/design/node-faults.md, "+
 			"run `make test-storage soak-storage`, and then update this test", server.VERSION, reviewed)
 	}
 }

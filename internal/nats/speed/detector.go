@@ -2,7 +2,7 @@
 //
 // Once per round, each node measures itself and pings its peers, which reply with their measurements. Each node
 // compares every peer with itself, and votes against one that stays slow. A node may go on standby when all others
-// vote against it. docs/decisions/0074-slow-nodes.md explains the design.
+// vote against it. docs/design/node-faults.md#slow-nodes explains the design.
 package speed
 
 import (

@@ -1,5 +1,5 @@
 // Package timesync sets the mesh time of a process to the time on which the system clocks of most NATS servers agree, and
-// detects wrong clocks. See docs/decisions/0087-mesh-time.md.
+// detects wrong clocks. See docs/design/cluster.md#mesh-time.
 package timesync
 
 import (

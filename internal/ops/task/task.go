@@ -5,7 +5,7 @@
 //
 // Only one Manager of a mesh may make progress. The Store ensures this by rejecting the writes of a
 // Manager that has a successor, because every batch is preceded by a write. See
-// docs/decisions/0028-tasks.md.
+// docs/design/operations.md#tasks.
 package task
 
 import (

@@ -1,5 +1,5 @@
 // Package admission bounds the memory that requests use, over NATS and HTTP alike. Measure estimates the cost of a JSON
-// request without decoding it, and a Budget decides when the request may run. See docs/decisions/0085-request-cost.md.
+// request without decoding it, and a Budget decides when the request may run. See docs/design/quotas.md#cost-of-a-request.
 package admission
 
 import (

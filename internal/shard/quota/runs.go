@@ -44,7 +44,7 @@ func (b *budget) roomForRuns(user, held int64) (now, most int64) {
 }
 
 // fits reports whether a publish fits b, the budget of a resource. What the user's runs have borrowed does not count, or they
-// could keep the room of jobs by failing (docs/decisions/0082-room-for-runs.md).
+// could keep the room of jobs by failing (docs/design/quotas.md#room-for-runs).
 func (t *Tracker) fits(b *budget, of func(wire.Usage) int64, held, cost wire.Usage, share Share) bool {
 	user := of(share.usage())
 	if of(held)+of(cost) == 0 || b.ratio(of(held), of(cost), user) <= 1 {

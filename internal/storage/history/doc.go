@@ -1,5 +1,5 @@
 // Package history keeps finished executions and results on disk until their retention ends
-// (docs/decisions/0099-history-on-disk.md).
+// (docs/design/storage.md#history-on-disk).
 //
 // A batch holds the values of up to a thousand items. It is stored as one or more immutable messages, its parts, in a stream
 // that no shard replays. Its descriptor is a metadata entry in the shard's ledger, and lists the parts and the key,

@@ -28,7 +28,7 @@ type Message struct {
 
 	Membership Membership
 	// Number identifies a message of an execution while it is on a remote broker, and is otherwise 0. It is not encoded:
-	// see docs/decisions/0080-commit-first.md.
+	// see docs/design/remote-brokers.md#runs-commit-first.
 	Number uint64
 	// ParentID and ParentRoute identify the message of the same execution whose handler has sent this one, if any.
 	ParentID    protocol.MessageID

@@ -296,7 +296,7 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	MarkLeaving(e *Entry)
 }
 
-// Items knows which messages of an execution are pending on remote brokers (docs/decisions/0080-commit-first.md). A
+// Items knows which messages of an execution are pending on remote brokers (docs/design/remote-brokers.md#runs-commit-first). A
 // store acknowledges a message of an execution only after the commit of the changes that these methods stage.
 type Items interface {
 	// Prepare reports whether Admit can decide on a delivery now. If not, it must be called again shortly.

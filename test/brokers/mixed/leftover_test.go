@@ -107,7 +107,7 @@ func checkShortRuns(t *testing.T, server killableBroker, args []string, list fun
 }
 
 // shortRunID returns an id that is as varied as those that the SDKs generate. After a crash, RabbitMQ can forget queues whose
-// names differ only in a counter; see docs/decisions/0017-broker-confirmations.md.
+// names differ only in a counter; see docs/design/broker-behavior.md#queues-with-similar-names.
 func shortRunID(n int) string {
 	return fmt.Sprint(shortRunPrefix, uuid.NewSHA1(uuid.Nil, fmt.Append(nil, n)))
 }

@@ -1,7 +1,7 @@
 // Package relay publishes the rows of a PostgreSQL outbox table to a mesh.
 //
 // A relay locks one destination per transaction, publishes its oldest rows in order, and deletes them. Any number of
-// relays may share a table. See docs/decisions/0055-transactional-outbox.md.
+// relays may share a table. See docs/design/publishing.md#transactional-outbox.
 package relay
 
 import (

@@ -17,7 +17,7 @@ import (
 
 // A session has two halves: an HttpOnly cookie with the user's encrypted token, and the encryption key,
 // which the page stores and sends in KeyHeader. Neither half is a credential alone, and gateways store
-// nothing. See docs/decisions/0031-console-sessions.md.
+// nothing. See docs/design/security.md#console-sessions.
 const (
 	// KeyHeader is the request header with the key of a session. Other origins can neither read the key
 	// nor set the header, so it is also the CSRF token.

@@ -2,7 +2,7 @@
 //
 // Every registry runs every schedule. They compete for each tick with a compare-and-swap on the
 // schedule's record, and the router deduplicates a tick that is attempted more than once. See
-// docs/decisions/0034-cron-schedules.md.
+// docs/design/publishing.md#cron-schedules.
 package schedules
 
 import (

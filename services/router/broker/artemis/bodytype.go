@@ -11,7 +11,7 @@ import (
 )
 
 // Artemis puts only a bytes message into a frame as it is. It decodes every other body as a text, which empties or
-// garbles a JMS map, object or stream, and the frame does not show the type. See decision 52.
+// garbles a JMS map, object or stream, and the frame does not show the type. See docs/design/broker-behavior.md#unreadable-messages.
 
 // Body types in a management listing.
 const (

@@ -113,7 +113,7 @@ func (b *Broker) connect(ctx context.Context, address string) (net.Conn, error) 
 }
 
 // stompVersion is not 1.2, because Artemis cleans up a lost STOMP 1.2 connection on two threads at once. That can
-// strand a delivery until the broker restarts, or stall other connections for 10 s. See decision 10.
+// strand a delivery until the broker restarts, or stall other connections for 10 s. See docs/design/broker-behavior.md#stomp-version.
 const stompVersion = "1.1"
 
 // connectFrame returns the encoded CONNECT frame for a URL. Without credentials, the broker can take the

@@ -75,7 +75,7 @@ const discardLog = "Discarding corrupted message"
 
 // preventDiscard receives the client's warnings, and keeps the client from acknowledging a message that it cannot
 // decode. The client has no option for that, but it logs the ID that it is about to send. Replacing it with the
-// position before the first message makes the broker ignore the acknowledgment. See decision 52.
+// position before the first message makes the broker ignore the acknowledgment. See docs/design/broker-behavior.md#unreadable-messages.
 func (b *Broker) preventDiscard(text string, fields log.Fields) {
 	id, ok := fields["msgID"].(interface {
 		GetLedgerId() uint64

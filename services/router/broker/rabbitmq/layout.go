@@ -62,7 +62,8 @@ func (l *layout) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 		return args
 	}
 	args[argumentType] = typeQuorum
-	// A crash during the deletion of a queue with this strategy can disable RabbitMQ. See docs/decisions/0090.
+	// A crash during the deletion of a queue with this strategy can disable RabbitMQ.
+	// See docs/design/broker-behavior.md#at-least-once-dead-lettering.
 	if scope.ExecutionOf(n.ledger) == "" {
 		args[argumentStrategy] = atLeastOnce
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // The sizes of the hash table in which a RabbitMQ node stores the names of its quorum queues. After a crash, the node can
-// forget all queues of a bucket that has more than maxBucketBytes. See docs/decisions/0017.
+// forget all queues of a bucket that has more than maxBucketBytes. See docs/design/broker-behavior.md#queues-with-similar-names.
 const (
 	minBuckets     = 256
 	maxBucketBytes = 8<<10 - 8

@@ -21,7 +21,7 @@ const (
 	// durableAge is the age from which a quorum queue survives a broker crash. RabbitMQ
 	// confirms publishes at once, but saves the mapping from the queue's name to its Raft log
 	// only after up to two 500 ms timer periods. After an earlier crash the queue restarts
-	// empty and never elects a leader, or does not start at all. See docs/decisions/0017.
+	// empty and never elects a leader, or does not start at all. See docs/design/broker-behavior.md#new-quorum-queues.
 	durableAge = 1600 * time.Millisecond
 	// maxDeferral is how long a new queue of an execution keeps its marker and has no dead-letter queue, if it receives
 	// only kept messages. Most executions have ended by then.

@@ -1,6 +1,6 @@
 // Package capacity decides which runs may start and grow. It has no clock, and does no input or output.
 //
-// docs/concepts/capacity.md states the rules, and docs/decisions/0082-room-for-runs.md derives them. Each rule applies to
+// docs/concepts/capacity.md states the rules, and docs/design/quotas.md#room-for-runs derives them. Each rule applies to
 // memory and to storage.
 package capacity
 

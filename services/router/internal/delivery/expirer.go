@@ -22,7 +22,7 @@ const (
 
 // Expirer removes expired entries (stored messages) from their queues, and keeps them from being delivered
 // until then. It stores no timers, because a shard's new owner tracks every entry again.
-// See docs/decisions/0038-backoff-and-expiry.md.
+// See docs/design/delivery.md#backoff-and-expiry.
 type Expirer struct {
 	ShardName string
 	Clock     *clock.Tick

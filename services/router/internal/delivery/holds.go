@@ -7,7 +7,7 @@ import (
 )
 
 // holdTable records the concurrency slots that busy workers keep occupied after a delivery has ended. A hold expires,
-// because the signal that releases it can be lost. See docs/decisions/0047-flow-control.md.
+// because the signal that releases it can be lost. See docs/design/flow-control.md#declines-and-holds.
 type holdTable struct {
 	byToken  map[Token]*queue.Consumer
 	expiries []holdExpiry // oldest first; includes released holds

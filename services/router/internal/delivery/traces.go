@@ -24,7 +24,7 @@ type Executions interface {
 }
 
 // Traces chooses the trace of each delivery. A trace takes tracing.MaxAttempts deliveries of an execution, and each
-// further one starts a linked trace (docs/decisions/0089-linked-traces.md).
+// further one starts a linked trace (docs/design/operations.md#linked-traces).
 type Traces struct {
 	// Tracer is nil if tracing is disabled.
 	Tracer     *tracing.Tracer

@@ -11,7 +11,7 @@ import (
 )
 
 // NATS permissions and names cannot show who owns an execution, so its shard checks that before each change or read.
-// A nil user is unrestricted. See docs/decisions/0084-applications-as-access.md.
+// A nil user is unrestricted. See docs/design/security.md#applications-as-the-unit-of-access.
 
 // CheckOwner returns FORBIDDEN unless u may use the execution with the given id or, if there is none, may create it.
 func (t *Table) CheckOwner(id string, u *wire.User) error {

@@ -2,7 +2,7 @@
 //
 // All queues of an execution are in one router shard, so at most one retry shard and one DLQ shard hold its other
 // messages. The owner counts its own messages first, and queries those shards and the remote brokers only if the
-// execution has used them. See docs/decisions/0046-executions-in-one-shard.md.
+// execution has used them. See docs/design/runs.md.
 package execution
 
 import (

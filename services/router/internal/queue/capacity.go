@@ -12,7 +12,7 @@ import (
 )
 
 // The depth of a delivery is its distance beyond the concurrency of its consumer. A delivery with a positive depth is
-// prefetched: it waits in the worker for a free slot. See docs/decisions/0069-prefetch.md.
+// prefetched: it waits in the worker for a free slot. See docs/design/flow-control.md#prefetch.
 
 // expiryMargin is the time before a message's expiry in which it is not prefetched. It covers the wait in the worker, and
 // the detection of a lost worker, after which it is unknown whether the message has started.

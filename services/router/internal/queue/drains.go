@@ -23,7 +23,7 @@ const (
 
 // Drains holds the queues whose ordering has changed while they had messages. Such a queue first delivers the messages that
 // are older than the change. If it was FIFO, they keep that ordering. A newer message waits in its group, so mistaking
-// an older message for a newer one cannot reorder a group. See docs/decisions/0063-declarations.md.
+// an older message for a newer one cannot reorder a group. See docs/design/applications.md#declarations.
 type Drains struct {
 	table     *Table
 	byQueue   map[string]*drain

@@ -25,7 +25,7 @@ const maxReturnWait = int64(5 * time.Minute)
 
 // Refusals tracks the messages of one queue that workers have refused with protocol.Incompatible, and the consumers
 // that have refused each. Only Meta.IncompatibleSince is stored, so a shard's next owner offers the messages to every
-// consumer again. See docs/decisions/0064-incompatible-messages.md.
+// consumer again. See docs/design/delivery.md#incompatible-messages.
 //
 // A queue has nil Refusals until its first refusal. The exported methods may be called on nil.
 type Refusals struct {

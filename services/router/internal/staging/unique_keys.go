@@ -17,7 +17,7 @@ import (
 //
 // A key is stored in its message's ledger entry and nowhere else. That entry stays in the router's ledger
 // even while it is delayed, so the key is held until the entry is removed or expires. The index is rebuilt
-// from the entries after a failover. See docs/decisions/0039-unique-keys.md.
+// from the entries after a failover. See docs/design/publishing.md#unique-keys.
 type UniqueKeys struct {
 	Ledger  Ledger
 	Blocks  queue.Blocks

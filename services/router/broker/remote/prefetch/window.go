@@ -1,5 +1,5 @@
 // Package prefetch sizes the extra messages that a router takes from a remote broker, beyond the demand of a queue's
-// consumers, so that handlers do not wait for the broker's round trip. See docs/decisions/0069-prefetch.md.
+// consumers, so that handlers do not wait for the broker's round trip. See docs/design/flow-control.md#prefetch-from-a-remote-broker.
 package prefetch
 
 import (

@@ -1,5 +1,5 @@
 // Package result keeps the results of finished messages, and reports the status of any message
-// (docs/decisions/0057-results.md).
+// (docs/design/storage.md#results-of-jobs).
 package result
 
 import (

@@ -1,5 +1,5 @@
 // Package backpressure pauses a route while a route that it feeds has a large backlog in the same execution, and limits
-// the deliveries in flight of a route with a large fan-out. See docs/decisions/0070-backpressure.md.
+// the deliveries in flight of a route with a large fan-out. See docs/design/quotas.md#backpressure.
 package backpressure
 
 import (

@@ -1,5 +1,5 @@
 // Package endjob stores the on_end jobs of executions, and holds each one until the handlers of its execution have
-// stopped (docs/decisions/0091-held-endings.md).
+// stopped (docs/design/runs.md#the-on_end-job).
 //
 // A held job is a ledger record in the commit of its outcome. One later commit replaces it with the job's message.
 package endjob

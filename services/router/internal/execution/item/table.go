@@ -1,9 +1,9 @@
 // Package item accounts for the messages of an execution that leave a router shard without an acknowledgment
-// (docs/decisions/0067-failed-items.md).
+// (docs/design/runs.md#failed-items).
 //
 // Such a message is replaced by a ledger record in the same commit. The record keeps the message's joins waiting, and
 // its execution from succeeding, until the message returns or is skipped. A message on a remote broker has such a
-// record from its publish on (docs/decisions/0080-commit-first.md).
+// record from its publish on (docs/design/remote-brokers.md#runs-commit-first).
 package item
 
 import (

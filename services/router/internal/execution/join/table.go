@@ -1,5 +1,5 @@
 // Package join holds a message until a set of other messages and their descendants have finished, and keeps their
-// results for it (docs/decisions/0066-joins.md).
+// results for it (docs/design/runs.md#joins).
 //
 // No count is stored. A member is pending while the ledger has an entry for it: the message itself, or a record that
 // stands for it. A Table counts those entries when the shard opens, and then follows every staged change.

@@ -1,4 +1,4 @@
-// Package late stores the messages that have missed their place in an execution (docs/decisions/0094-late-messages.md):
+// Package late stores the messages that have missed their place in an execution (docs/design/runs.md#late-messages):
 // follow-ups that were emitted after their handler's acknowledgment, and outbox rows that a close has overtaken.
 //
 // Such a message is an ordinary publish with clientwire.HeaderLate, so it has the quotas, deduplication and receipt of one.

@@ -1,5 +1,5 @@
 // Package signal queues the signals of executions, and finishes the members of joins that wait for them
-// (docs/decisions/0083-signals.md).
+// (docs/design/runs.md#signals).
 //
 // All state is in ledger records:
 //

@@ -9,7 +9,7 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 //
 // A delivery may start up to Lead before paidUntil, which allows a burst. One that starts up to Slack late does not
 // postpone the later ones, so timer latency costs no throughput. N+1 deliveries therefore span at least
-// N×Interval − Lead − Slack, which is P or more. See docs/decisions/0037-rate-limits.md.
+// N×Interval − Lead − Slack, which is P or more. See docs/design/flow-control.md#rate-limits.
 type Pace struct {
 	Limit                 protocol.RateLimit
 	Interval, Lead, Slack int64

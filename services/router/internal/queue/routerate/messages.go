@@ -3,7 +3,7 @@
 // Each limit has a key, and a token bucket per message group in the Issuer of one shard. A limit of a whole route uses only
 // group 0. The Requester of each shard whose queues wait sends a Demand to the issuer, and receives short-lived permits in
 // Grants. A delivery spends one permit.
-// Messages may be lost, duplicated, delayed or reordered. See docs/decisions/0071-route-rate-limits.md.
+// Messages may be lost, duplicated, delayed or reordered. See docs/design/flow-control.md#rate-limits-across-runs.
 //
 // Both types run on their shard's goroutine. Times are clock.Clock values, and durations are in nanoseconds.
 package routerate

@@ -1,5 +1,5 @@
 // Package idle deletes the remote queues of executions while they hold nothing
-// (docs/decisions/0090-lifetime-of-remote-queues.md). Such a queue is trimmed: the shard still tracks it, and its next
+// (docs/design/remote-brokers.md#lifetime-of-a-runs-queues). Such a queue is trimmed: the shard still tracks it, and its next
 // message creates it again. Its dead letters stay.
 package idle
 

@@ -1,4 +1,4 @@
-// Package loss finds the pending items that their remote brokers no longer have (docs/decisions/0080-commit-first.md). It
+// Package loss finds the pending items that their remote brokers no longer have (docs/design/remote-brokers.md#lost-messages). It
 // writes those again whose messages the mesh has kept, and fails the others.
 //
 // This is the only conclusion that a shard draws about such items from depths and timers. It is safe even if it is wrong:

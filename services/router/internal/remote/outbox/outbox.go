@@ -1,4 +1,4 @@
-// Package outbox writes the committed messages of executions to remote brokers (docs/decisions/0080-commit-first.md).
+// Package outbox writes the committed messages of executions to remote brokers (docs/design/remote-brokers.md#runs-commit-first).
 //
 // The ledger holds each message in a ledger.RecordOutbox until its broker confirms it. A failed write is repeated, also by
 // the shard's next owner. All copies have the same number, so only one takes effect. A KeptSet then holds the message

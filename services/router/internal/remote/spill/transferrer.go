@@ -1,6 +1,6 @@
 // Package spill moves messages from a remote broker into the shard's ledger, where they keep their
 // position in their queue. A Transferrer moves given messages. A Spiller uses it for the blocked messages
-// that fill a prefetch window (docs/decisions/0032-spilling-blocked-messages.md).
+// that fill a prefetch window (docs/design/remote-brokers.md#spilling-blocked-messages).
 package spill
 
 import (

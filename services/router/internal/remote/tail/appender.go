@@ -1,6 +1,6 @@
 // Package tail writes messages that return from the retry and DLQ services to the end of their FIFO queue on a remote
 // broker. Ledger entries are delivered before remote ones, so these messages would otherwise overtake the broker's
-// backlog (docs/decisions/0051-joining-a-remote-fifo-queue.md). An Inserter places a message that cannot be written.
+// backlog (docs/design/remote-brokers.md#joining-a-remote-fifo-queue). An Inserter places a message that cannot be written.
 package tail
 
 import (

@@ -18,7 +18,7 @@ import (
 
 // Inserter delivers the messages that cannot be written to the end of their remote FIFO queue. Such a message stays in
 // the ledger, and enters its group once all messages that joined the group earlier have finished
-// (docs/decisions/0060-fifo-position-in-the-mesh.md).
+// (docs/design/remote-brokers.md#placement-by-time).
 type Inserter struct {
 	Clock    *clock.Tick
 	Stores   *stores.Set

@@ -1,5 +1,5 @@
 // Package allowance sizes the prefetch allowance of a subscription: the number of deliveries that a router sends beyond
-// its concurrency, so that handlers do not wait for the network. See docs/decisions/0069-prefetch.md.
+// its concurrency, so that handlers do not wait for the network. See docs/design/flow-control.md#prefetch.
 //
 // All points in time are clock.Clock values. No type is safe for concurrent use.
 package allowance
