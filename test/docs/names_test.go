@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	requirementsPage = "docs/development/requirements.md"
+	requirementsPage = "test/docs/requirements.md"
 	threatsPage      = "docs/development/threats.md"
 	conformanceDir   = "test/brokers/brokertest"
 )
