@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -27,9 +28,10 @@ const workloadTimeout = 10 * time.Minute
 
 // fan describes a part of a run: Items messages, each with a result of ResultSize bytes.
 type fan struct {
-	Items      int `json:"items"`
-	ResultSize int `json:"result_size"`
-	Pages      int `json:"pages"` // the further pages of a scan
+	Items      int  `json:"items"`
+	ResultSize int  `json:"result_size"`
+	Pages      int  `json:"pages"` // the further pages of a scan
+	IsRejected bool `json:"rejected"`
 }
 
 type indexed struct {
@@ -57,11 +59,15 @@ type workloads struct {
 }
 
 func newWorkloads(t *testing.T) *workloads {
+	return newWorkloadsOn(t, harness.StartWithEnv(t, []string{"GOMEMLIMIT=128MiB", fmt.Sprint("WAYBILL_LIMITS_STORAGE_BYTES=", 192*mebibyte)}), "load", nil)
+}
+
+// newWorkloadsOn returns an application of any mesh. login is nil unless that is secured.
+func newWorkloadsOn(t *testing.T, m *harness.Mesh, name string, login *natsauth.Options) *workloads {
 	ctx, cancel := context.WithTimeout(t.Context(), workloadTimeout)
 	t.Cleanup(cancel)
-	w := &workloads{T: t, ctx: ctx, app: app.New("load"), ends: make(chan app.RunEnd, 10_000)}
-	w.mesh = harness.StartWithEnv(t, []string{"GOMEMLIMIT=128MiB", fmt.Sprint("WAYBILL_LIMITS_STORAGE_BYTES=", 192*mebibyte)})
-	w.app.Address, w.app.Logger = w.mesh.URL, slog.New(slog.DiscardHandler)
+	w := &workloads{T: t, ctx: ctx, mesh: m, app: app.New(name), ends: make(chan app.RunEnd, 10_000)}
+	w.app.Address, w.app.Auth, w.app.Logger = m.URL, login, slog.New(slog.DiscardHandler)
 	w.split, w.scan = app.NewStage[fan](w.app, "split"), app.NewStage[fan](w.app, "scan")
 	w.work, w.count = app.NewResultStage[fan, string](w.app, "work"), app.NewJoinStage[indexed, string, int](w.app, "count")
 	w.ended = app.NewJob[app.RunEnd](w.app, "ended")
@@ -74,7 +80,7 @@ func newWorkloads(t *testing.T) *workloads {
 		return errors.Join(w.emitItems(ctx, f), w.scan.Emit(ctx, f))
 	})
 	w.work.Work(func(_ context.Context, f fan) (string, error) {
-		if w.isBroken.Load() {
+		if w.isBroken.Load() || f.IsRejected {
 			w.rejected.Add(1)
 			return "", client.Reject(errHandler)
 		}
@@ -98,7 +104,7 @@ func (w *workloads) emitItems(ctx context.Context, f fan) (err error) {
 // serve runs the worker until the test ends. A bystander meanwhile publishes every 100 ms, and must never be refused.
 func (w *workloads) serve() {
 	ctx, cancel := context.WithCancel(w.ctx)
-	ready, stopped, c := make(chan struct{}), make(chan error, 2), w.mesh.Connect()
+	ready, stopped, c := make(chan struct{}), make(chan error, 2), w.connect()
 	harness.Work(w, c, "bystander", "job", func(context.Context, *client.Delivery) error { return nil })
 	go func() {
 		stopped <- w.app.Run(ctx, app.Concurrency(300), app.WithoutSignals(), app.OnReady(func() { close(ready) }))
@@ -111,6 +117,13 @@ func (w *workloads) serve() {
 		}
 	})
 	harness.Receive(w, "the worker's start", ready)
+}
+
+func (w *workloads) connect() *client.Client {
+	if w.app.Auth == nil {
+		return w.mesh.Connect()
+	}
+	return w.mesh.Connect(client.Auth(*w.app.Auth))
 }
 
 func publishSteadily(ctx context.Context, c *client.Client) error {
