@@ -41,6 +41,8 @@ type adminClient struct {
 	endpoints *driverutil.Endpoints
 	token     func() string
 	namespace string // "tenant/namespace"
+	// Health checks have their own limit, so that a busy broker does not appear to be down.
+	requests, pings *requestLimit
 }
 
 func newAdminClient(b *Broker, c driver.Config) (*adminClient, error) {
@@ -58,8 +60,17 @@ func newAdminClient(b *Broker, c driver.Config) (*adminClient, error) {
 	}
 	return &adminClient{
 		endpoints: endpoints, token: b.token, namespace: b.o.Tenant + "/" + b.o.Namespace,
-		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, DialTLSContext: dialTLS, IdleConnTimeout: time.Minute}, CheckRedirect: forwardToken, Timeout: callTimeout},
+		requests: newRequestLimit(endpoints.Addresses()), pings: newRequestLimit(endpoints.Addresses()),
+		client: http.Client{CheckRedirect: forwardToken, Transport: &http.Transport{
+			MaxIdleConnsPerHost: maxAdminRequests, IdleConnTimeout: time.Minute, DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, DialTLSContext: dialTLS,
+		}},
 	}, nil
+}
+
+func (a *adminClient) close(ctx context.Context) {
+	a.requests.close(ctx)
+	a.pings.close(ctx)
+	a.client.CloseIdleConnections()
 }
 
 // forwardToken keeps the token when a broker redirects a request to the broker that owns the topic.
@@ -83,54 +94,71 @@ var standardPorts = map[string]string{"http": ":80", "https": ":443"}
 // do sends a request for a path relative to /admin/v2/. body and into are optional JSON values. If
 // an address does not respond or reports a server error, do repeats the request at the next one, so
 // the request must be idempotent.
-func (a *adminClient) do(ctx context.Context, method, path string, body, into any) (err error) {
-	var sent, data []byte
+func (a *adminClient) do(ctx context.Context, method, path string, body, into any) error {
+	return a.doWithin(ctx, a.requests, method, path, body, into)
+}
+
+// ping sends a request that needs the metadata store.
+func (a *adminClient) ping(ctx context.Context) error {
+	return a.doWithin(ctx, a.pings, http.MethodGet, "namespaces/"+a.namespace+"/messageTTL", nil, nil)
+}
+
+func (a *adminClient) doWithin(ctx context.Context, limit *requestLimit, method, path string, body, into any) (err error) {
+	var sent []byte
 	if body != nil {
 		if sent, err = json.Marshal(body); err != nil {
 			return err
 		}
 	}
-	var status int
-	if err := a.endpoints.Try(ctx, func(ctx context.Context, at *url.URL) (err error) {
+	var r response
+	if err := a.endpoints.Try(ctx, func(ctx context.Context, at *url.URL) error {
 		host := strings.TrimSuffix(at.Host, standardPorts[at.Scheme]) // a proxy may match the Host header exactly
-		status, data, err = a.send(ctx, method, at.Scheme+"://"+host+"/admin/v2/"+path, sent)
-		if err == nil && status >= http.StatusInternalServerError {
-			err = statusError(status, data)
+		r = limit.do(ctx, at.Host, func(ctx context.Context) response {
+			return a.send(ctx, method, at.Scheme+"://"+host+"/admin/v2/"+path, sent)
+		})
+		if r.err == nil && r.status >= http.StatusInternalServerError {
+			return statusError(r.status, r.data)
 		}
-		return err
+		return r.err
 	}); err != nil {
 		return err
 	}
-	if err := statusError(status, data); err != nil || into == nil || len(data) == 0 { // an unset policy has no body
+	if err := statusError(r.status, r.data); err != nil || into == nil || len(r.data) == 0 { // an unset policy has no body
 		return err
 	}
 	if text, ok := into.(*plainText); ok {
-		*text = plainText(data)
+		*text = plainText(r.data)
 		return nil
 	}
-	return json.Unmarshal(data, into)
+	return json.Unmarshal(r.data, into)
 }
 
 // plainText receives a response that is not JSON.
 type plainText string
 
-// send sends one request and returns the status and body of the response.
-func (a *adminClient) send(ctx context.Context, method, address string, body []byte) (status int, data []byte, err error) {
+// response is the result of one HTTP request.
+type response struct {
+	status int
+	data   []byte
+	err    error
+}
+
+func (a *adminClient) send(ctx context.Context, method, address string, body []byte) response {
 	request, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
 	if err != nil {
-		return 0, nil, err
+		return response{err: err}
 	}
 	request.Header.Set("Content-Type", "application/json")
 	if token := a.token(); token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := a.client.Do(request)
+	reply, err := a.client.Do(request)
 	if err != nil {
-		return 0, nil, err
+		return response{err: err}
 	}
-	defer response.Body.Close() //nolint:errcheck // read-only body
-	data, err = io.ReadAll(response.Body)
-	return response.StatusCode, data, err
+	defer reply.Body.Close() //nolint:errcheck // read-only body
+	data, err := io.ReadAll(reply.Body)
+	return response{reply.StatusCode, data, err}
 }
 
 func statusError(status int, data []byte) error {

@@ -58,11 +58,11 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 	}
 }
 
-// ping checks the admin API, with a request that needs the metadata store, and then the binary protocol. Each has its own port.
+// ping checks the admin API and then the binary protocol. Each has its own port.
 func (b *Broker) ping(ctx context.Context) error {
 	querying, cancel := context.WithTimeout(ctx, dialTimeout*time.Duration(len(b.admin.endpoints.Addresses())))
 	defer cancel()
-	if err := b.admin.do(querying, http.MethodGet, "namespaces/"+b.admin.namespace+"/messageTTL", nil, nil); err != nil {
+	if err := b.admin.ping(querying); err != nil {
 		return err
 	}
 	return b.probeAddresses(ctx)

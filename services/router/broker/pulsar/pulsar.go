@@ -177,7 +177,7 @@ func (b *Broker) Close(ctx context.Context) error {
 		for _, c := range b.clients {
 			c.close()
 		}
-		b.admin.client.CloseIdleConnections()
+		b.admin.close(ctx)
 	}), err)
 }
 
