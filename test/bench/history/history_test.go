@@ -26,13 +26,14 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-var manyRuns = flag.Int("runs", 1_000_000, "number of finished runs in the second measurement")
+var manyRuns = flag.Int("runs", 1_000_000, "number of finished runs in the larger mesh")
 
 const (
 	fewRuns     = 10_000
 	concurrency = 256
 	samples     = 21
 	failovers   = 5
+	readResults = 50_000 // evenly spread over the larger mesh
 	route       = "shop.charge"
 )
 
@@ -53,26 +54,47 @@ type shop struct {
 	client *client.Client
 	conn   *nats.Conn
 	runs   int
+	early  string // a cursor among the oldest runs
+}
+
+// newShop starts a mesh, and finishes a number of runs on it.
+func newShop(b *testing.B, runs int) *shop {
+	s := &shop{Separate: harness.StartSeparate(b, map[string]int{"router": 2}), b: b, runs: runs}
+	s.client = s.Connect()
+	var err error
+	s.conn, err = nats.Connect(s.URL)
+	check(b, err)
+	b.Cleanup(s.conn.Close)
+	_, err = s.client.WorkAll(b.Context(), route, func(_ context.Context, d *client.Delivery) error {
+		d.SetResult(d.Data)
+		return nil
+	}, client.Concurrency(concurrency))
+	check(b, err)
+	s.fill()
+	early, err := s.client.ExecutionStatus(b.Context(), runID(fewRuns/4))
+	check(b, err)
+	s.early = (&wire.ExecutionsRequest{Newest: true}).SortKey(early.Execution, early.StartedAt)
+	return s
 }
 
 // runID returns ids whose order is unrelated to that of their starts, which is the worst case for a listing by id.
 func runID(i int) string { return fmt.Sprintf("shop-%016x", uint64(i)*0x9e3779b97f4a7c15) }
 
-// each calls f concurrently with the numbers from first to below end, and returns the calls per second.
-func (s *shop) each(first, end int, f func(i int) error) float64 {
+// each calls f concurrently with the numbers below end, and returns the calls per second.
+func (s *shop) each(end int, f func(i int) error) float64 {
 	var group errgroup.Group
 	var taken atomic.Int64
 	began := time.Now()
 	for range concurrency {
 		group.Go(func() (err error) {
-			for i := first + int(taken.Add(1)) - 1; i < end && err == nil; i = first + int(taken.Add(1)) - 1 {
+			for i := int(taken.Add(1)) - 1; i < end && err == nil; i = int(taken.Add(1)) - 1 {
 				err = f(i)
 			}
 			return err
 		})
 	}
 	check(s.b, group.Wait())
-	return float64(end-first) / time.Since(began).Seconds()
+	return float64(end) / time.Since(began).Seconds()
 }
 
 func (s *shop) checkResult(i int) error {
@@ -83,28 +105,25 @@ func (s *shop) checkResult(i int) error {
 	return err
 }
 
-func (s *shop) fill(runs int) {
-	rate := s.each(s.runs, runs, func(i int) error {
+func (s *shop) fill() {
+	rate := s.each(s.runs, func(i int) error {
 		input := []client.Message{{To: client.Queue(runID(i), route), Data: []byte(strconv.Itoa(i))}}
 		if _, err := s.client.StartExecution(s.b.Context(), runID(i), client.Start{Input: input, MinimalStatus: true}); err != nil {
 			return err
 		}
 		return s.checkResult(i)
 	})
-	s.runs = runs
-	fmt.Fprintf(os.Stdout, "%d runs at %.0f runs/s; the history takes %.3f of a quota\n", runs, rate, s.Metric("waybill_history_quota_ratio"))
+	fmt.Fprintf(os.Stdout, "%d runs at %.0f runs/s; the history takes %.3f of a quota\n", s.runs, rate, s.Metric("waybill_history_quota_ratio"))
 }
 
-func (s *shop) page(q wire.ExecutionsRequest) func() time.Duration {
-	return func() time.Duration {
-		began := time.Now()
-		page, err := admin.Executions(s.b.Context(), s.conn, q)
-		check(s.b, err)
-		if len(page.Executions) != q.Limit {
-			s.b.Fatalf("got %d runs, want %d", len(page.Executions), q.Limit)
-		}
-		return time.Since(began)
+func (s *shop) page(q wire.ExecutionsRequest) time.Duration {
+	began := time.Now()
+	page, err := admin.Executions(s.b.Context(), s.conn, q)
+	check(s.b, err)
+	if len(page.Executions) != q.Limit {
+		s.b.Fatalf("got %d runs, want %d", len(page.Executions), q.Limit)
 	}
+	return time.Since(began)
 }
 
 func (s *shop) read() time.Duration {
@@ -113,75 +132,62 @@ func (s *shop) read() time.Duration {
 	return time.Since(began)
 }
 
-// failOver returns a function that measures the time from the end of a router until all shards serve results again.
-func (s *shop) failOver(end func(*harness.Instance)) func() time.Duration {
-	return func() time.Duration {
-		harness.Await(s.b, "the routers share the shards equally", func() bool {
-			pages, err := meshtest.Gather[wire.QueuesPage](s.b.Context(), s.conn, wire.OpQueues.Subject, wire.QueuesRequest{}, 200*time.Millisecond)
-			return err == nil && len(pages) == 2 && 2*len(pages[0].Shards) == pages[0].Total && len(pages[1].Shards) == len(pages[0].Shards)
-		})
-		router, began := s.Instance("router-1"), time.Now()
-		end(router)
-		s.each(0, concurrency, s.checkResult) // some of these runs are in each shard
-		took := time.Since(began)
-		router.Start()
-		s.AwaitReady()
-		return took
-	}
+// failOver returns the time from the end of a router until all shards serve results again.
+func (s *shop) failOver(end func(*harness.Instance)) time.Duration {
+	router, began := s.Instance("router-1"), time.Now()
+	end(router)
+	s.each(concurrency, s.checkResult) // some of these runs are in each shard
+	took := time.Since(began)
+	router.Start()
+	s.AwaitReady()
+	s.awaitBalance()
+	return took
 }
 
-type row struct {
+func (s *shop) awaitBalance() {
+	harness.Await(s.b, "the routers share the shards equally", func() bool {
+		pages, err := meshtest.Gather[wire.QueuesPage](s.b.Context(), s.conn, wire.OpQueues.Subject, wire.QueuesRequest{}, 200*time.Millisecond)
+		return err == nil && len(pages) == 2 && 2*len(pages[0].Shards) == pages[0].Total && len(pages[1].Shards) == len(pages[0].Shards)
+	})
+}
+
+var rows = []struct {
 	name    string
 	samples int
-	measure func() time.Duration
-	medians []time.Duration
+	measure func(*shop) time.Duration
+}{
+	{"newest 100 runs", samples, func(s *shop) time.Duration { return s.page(wire.ExecutionsRequest{Newest: true, Limit: 100}) }},
+	{"100 old runs, by start", samples, func(s *shop) time.Duration {
+		return s.page(wire.ExecutionsRequest{Newest: true, After: s.early, Limit: 100})
+	}},
+	{"100 runs by id", samples, func(s *shop) time.Duration { return s.page(wire.ExecutionsRequest{After: "shop-8", Limit: 100}) }},
+	{"a random result", 10 * samples, (*shop).read},
+	{"failover after SIGTERM", failovers, func(s *shop) time.Duration { return s.failOver((*harness.Instance).End) }},
+	{"failover after SIGKILL", failovers, func(s *shop) time.Duration { return s.failOver((*harness.Instance).Kill) }},
 }
 
+// BenchmarkHistory measures two meshes in turn.
 func BenchmarkHistory(b *testing.B) {
 	b.Setenv("GOMEMLIMIT", "716MiB")
-	s := &shop{Separate: harness.StartSeparate(b, map[string]int{"router": 2}), b: b}
-	s.client = s.Connect()
-	var err error
-	s.conn, err = nats.Connect(s.URL)
-	check(b, err)
-	defer s.conn.Close()
-	_, err = s.client.WorkAll(b.Context(), route, func(_ context.Context, d *client.Delivery) error {
-		d.SetResult(d.Data)
-		return nil
-	}, client.Concurrency(concurrency))
-	check(b, err)
-
-	s.fill(fewRuns)
-	early, err := s.client.ExecutionStatus(b.Context(), runID(fewRuns/4))
-	check(b, err)
-	old := wire.ExecutionsRequest{Newest: true, Limit: 100}
-	old.After = old.SortKey(early.Execution, early.StartedAt)
-	rows := []*row{
-		{name: "newest 100 runs", samples: samples, measure: s.page(wire.ExecutionsRequest{Newest: true, Limit: 100})},
-		{name: "100 old runs, by start", samples: samples, measure: s.page(old)},
-		{name: "100 runs by id", samples: samples, measure: s.page(wire.ExecutionsRequest{After: "shop-8", Limit: 100})},
-		{name: "a random result", samples: 10 * samples, measure: s.read},
-		{name: "failover after SIGTERM", samples: failovers, measure: s.failOver((*harness.Instance).End)},
-		{name: "failover after SIGKILL", samples: failovers, measure: s.failOver((*harness.Instance).Kill)},
-	}
-	for _, runs := range []int{fewRuns, *manyRuns} {
-		if runs > s.runs {
-			s.fill(runs)
-		}
-		for _, r := range rows {
-			times := make([]time.Duration, r.samples)
-			for i := range times {
-				times[i] = r.measure()
-			}
-			slices.Sort(times)
-			r.medians = append(r.medians, times[len(times)/2].Round(time.Microsecond))
-		}
-	}
+	large := newShop(b, *manyRuns)
+	small := newShop(b, fewRuns)
+	large.awaitBalance()
+	small.awaitBalance()
 	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(out, "median\t%d runs\t%d runs\tratio\n", fewRuns, s.runs)
+	fmt.Fprintf(out, "median\t%d runs\t%d runs\tratio\n", small.runs, large.runs)
 	for _, r := range rows {
-		fmt.Fprintf(out, "%s\t%v\t%v\t%.2f\n", r.name, r.medians[0], r.medians[1], r.medians[1].Seconds()/r.medians[0].Seconds())
+		var few, many []time.Duration
+		for range r.samples {
+			few, many = append(few, r.measure(small)), append(many, r.measure(large))
+		}
+		fmt.Fprintf(out, "%s\t%v\t%v\t%.2f\n", r.name, median(few), median(many), median(many).Seconds()/median(few).Seconds())
 	}
 	check(b, out.Flush())
-	fmt.Fprintf(os.Stdout, "read all results at %.0f results/s\n", s.each(0, s.runs, s.checkResult))
+	n := min(readResults, large.runs)
+	rate := large.each(n, func(i int) error { return large.checkResult(i * large.runs / n) })
+	fmt.Fprintf(os.Stdout, "read %d results at %.0f results/s\n", n, rate)
+}
+
+func median(times []time.Duration) time.Duration {
+	return slices.Sorted(slices.Values(times))[len(times)/2].Round(time.Microsecond)
 }

@@ -74,17 +74,17 @@ func TestCapacity_HoldsOnThreeSecuredNodes(t *testing.T) {
 func (f *fleet) testOrder(t *testing.T) {
 	const runs, items = 60, 20
 	w := f.application(t, "order")
-	step := app.NewStage[indexed](w.app, "step")
+	step := app.NewResultStage[indexed, string](w.app, "step")
 	var mu sync.Mutex
 	var calls int
 	lastCalls := make([]int, runs)
-	step.Work(func(_ context.Context, run indexed) error {
+	step.Work(func(_ context.Context, run indexed) (string, error) {
 		harness.Wait(t, 20*time.Millisecond)
 		mu.Lock()
 		defer mu.Unlock()
 		calls++
 		lastCalls[run.N] = calls
-		return nil
+		return "done", nil
 	}, app.Concurrency(4))
 	var started []*app.Execution[int]
 	for i := range runs {
