@@ -52,7 +52,7 @@ VULNDB            ?= https://vuln.go.dev
 .NOTPARALLEL:
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build install release run run-cluster test baseline lint vulncheck vet fmt fmt-check tidy tidy-check clean
+.PHONY: help build install release run run-cluster test baseline lint vulncheck vet generate fmt fmt-check tidy tidy-check clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -85,6 +85,10 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
+
+generate: ## Regenerate the code and the references of the queue options, and the other references of the CLI
+	$(GOTEST) ./test/api/options -update
+	$(GOTEST) ./cmd/waybill/internal/cli -run TestReference -update
 
 # A new baseline replaces the fixtures of a prerelease, whose version has a hyphen. A prerelease adds no saved data,
 # because its format level can still change.

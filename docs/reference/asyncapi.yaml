@@ -704,30 +704,32 @@ components:
         args: {description: "The arguments for function_id."}
         name: {type: string, description: "A human-readable name."}
         concurrency: {type: integer, minimum: 0, maximum: 65536, default: 10, description: "Maximum deliveries in flight; 0 pauses the subscription."}
-        max_retries: {type: integer, minimum: 0, description: "Failed attempts before a message is dead-lettered. Omitted or 0 keeps the queue's value."}
-        backoff_ms: {type: integer, minimum: 0, description: Omitted or 0 keeps the queue's value.}
-        backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
-        backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
-        backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
-        incompatible_grace_ms: {type: integer, minimum: 0, description: "How long a message waits for a worker that can decode it. The default is one hour."}
-        result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
-        result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
-        timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Handler timeout; 0 selects the default, which is 30000 for observers."}
-        type: {type: string, description: "concurrent, standard or fifo. Omitted keeps the queue's value."}
-        on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
-        retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
-        max_priority: {type: integer, minimum: 0, maximum: 255}
-        rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m or 100/1m,burst=20, or none. With all_executions, it limits them together. Omitted keeps the queue's value."}
-        group_rate_limit: {type: string, description: "Like rate_limit, for each message group."}
-        group_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight of each message group."}
-        group_field: {type: string, description: "The payload field that holds the message group."}
-        serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group. The default is true for observers."}
-        queue_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight across all workers."}
-        delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
-        priority_field: {type: string, description: "The payload field that holds the priority. Not for observers."}
-        once_field: {type: string, description: "The payload field that holds the once key. Only for routes."}
-        backpressure: {type: boolean, description: "Pause deliveries while a route that this route feeds has a large backlog. Only for routes. The default is true for a stage."}
-        max_failed: {type: integer, minimum: 0, description: "The failed items that each execution may skip without an operator. Only for routes. The default is 0."}
+        # A subscription's queue options. Code generated from pkg/protocol/option_definitions.go by `make generate`. DO NOT EDIT.
+        type: {type: string, description: "Selects concurrent delivery, or `fifo` to deliver each message group in order, one message at a time. A route is ordered within each execution. `standard` is a synonym for `concurrent`. Values: `concurrent`, `standard`, `fifo`. Default: `concurrent`."}
+        group_field: {type: string, description: "Takes each message's group from this field of its JSON payload. The value must be a non-empty string or a number. Groups take turns. In the CLI and the SDKs, the option enables FIFO order unless `type` is `concurrent`. Only for routes, named queues and observers."}
+        serial: {type: boolean, description: "Selects whether a FIFO queue treats all messages as one group (true) or uses the publishers' groups (false). A named FIFO queue needs this option or `group_field`. In the CLI and the SDKs, either value enables FIFO order. Only for routes, named queues and observers. Default: true for an observer and false for a route."}
+        on_dead_letter: {type: string, description: "Selects how a FIFO group proceeds after one of its messages is dead-lettered. `continue` delivers the next message, `block` waits until the dead letter is handled or discarded, and `divert` dead-letters the group's queued messages too. Values: `continue`, `block`, `divert`. Default: `continue`."}
+        max_priority: {type: integer, minimum: 0, maximum: 255, description: "Enables priorities up to this value. Messages with a higher priority are delivered first, and priorities above the value count as the value. A FIFO queue ignores priorities. A definition cannot change the value of a named queue. Values: 1 to 255. Default: no priorities. 0 means unset."}
+        priority_field: {type: string, description: "Takes each message's priority from this field of its JSON payload. It has no effect without `max_priority`. Only for routes and named queues."}
+        once_field: {type: string, description: "Stores only the first message of an execution for each value of this top-level field of its JSON payload. The value must be a string or an integer, unless the message has a once key of its own. Only for routes."}
+        queue_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Limits the deliveries in flight across all workers. For a route, it applies to each execution separately. Each worker has its own limit too. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit, or 10 for a named queue that no application declares. 0 means unset."}
+        group_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Limits the deliveries in flight of each message group across all workers. For a route, it applies to each execution separately. The messages without a group form one group. A FIFO group always has one delivery at a time. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit. 0 means unset."}
+        rate_limit: {type: string, description: "Limits the deliveries, including retries, that start in any period across all workers. They are spread evenly, but with `100/1m,burst=20`, 20 of them can start at once. For a stage or a route in all executions, it limits all executions together, which take turns. A limit of one execution's route applies in addition. Only for routes, named queues and observers. Values: a rate such as `10/s` or `100/5m`, or `none`. Default: `none`."}
+        group_rate_limit: {type: string, description: "Limits the delivery rate of each message group, as `rate_limit` does for the queue. For a stage or a route in all executions, a group's limit spans all executions. The messages without a group form one group. Only for routes, named queues and observers. Values: a rate such as `10/s` or `100/5m`, or `none`. Default: `none`."}
+        backpressure: {type: boolean, description: "Pauses a route's deliveries while a route that it feeds has a large backlog in the same execution. Only for routes. Default: true for the stage of an application, and otherwise false."}
+        max_failed: {type: integer, minimum: 0, maximum: 2147483647, description: "Sets the failure budget: the number of a route's failed items that each execution may skip without an operator. An execution skips them once it has all of its input and nothing else to run. It fails instead, and skips no item, if a failing route exceeds its budget or has had no success. Only for routes. Values: 0 to 2,147,483,647. Default: 0."}
+        delay_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Sets the minimum time between a publish and its first delivery. Only for routes, named queues and observers. Values: 0s to 365d. Default: no delay."}
+        timeout_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Limits the duration of one attempt. It is measured from the start of the handler. When it expires, the handler is cancelled and the attempt fails. A subscriber's value applies only to its own deliveries. Values: 1ms to 365d, and at most 30m for an observer. Default: 30m, or 30s for an observer or a webhook. 0 means unset."}
+        max_retries: {type: integer, minimum: 0, maximum: 1000000, description: "Sets the number of failed attempts, including the first, after which a message is dead-lettered. Without this option, a webhook is retried for a day. Only for routes, named queues and observers. Values: 1 to 1,000,000. Default: 3, unless the broker's configuration has another. 0 means unset."}
+        backoff_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Sets the delay before the second attempt. `backoff_type`, `backoff_max_ms` and `backoff_jitter` determine the later delays. Only for routes, named queues and observers. Values: 1ms to 365d. Default: 1s. 0 means unset."}
+        backoff_type: {type: string, description: "Selects how the retry delay grows from `backoff_ms`. Only for routes, named queues and observers. Values: `exponential`, `linear`, `fixed`. Default: `exponential`, which doubles the delay with each attempt."}
+        backoff_max_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Caps the retry delay. It must be at least `backoff_ms`, and does not shorten a delay that a handler requests. Only for routes, named queues and observers. Values: 1ms to 365d. Default: 1h, or `backoff_ms` if that is longer. 0 means unset."}
+        backoff_jitter: {type: string, description: "Shortens each retry delay at random: `equal` by up to a half, and `full` by up to seven eighths. Only for routes, named queues and observers. Values: `none`, `equal`, `full`. Default: `none`, or `equal` for a webhook without `max_retries`."}
+        incompatible_grace_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Limits how long a message waits for a worker that can decode it, before it is dead-lettered. The period starts when the first worker hands the message back. Only for routes, named queues and observers. Values: 1ms to 365d. Default: 1h. 0 means unset."}
+        result_ttl_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Keeps the result or error of each finished message for this long. Waiting for a result requires this option. Only for routes and named queues. Values: 1ms to 365d. Default: no results are kept. 0 means unset."}
+        result_max_bytes: {type: integer, minimum: 0, maximum: 1125899906842624, description: "Limits the total size of the kept results. Each result counts 200 extra bytes, and the results that expire first are evicted. It requires `result_ttl_ms`. Only for routes and named queues. Values: 1MiB to 1PiB. Default: no limit. 0 means unset."}
+        retention: {type: string, description: "Sets how long an observer's queue keeps receiving its topic without a subscriber. Only for observers. Values: a duration from 0s to 365d, or forever. Default: forever with an observer id, a consumer group or a webhook, and otherwise the mesh's `subscriber_retention_ms` (30s)."}
+        # End of generated code.
         draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:
@@ -758,28 +760,30 @@ components:
       description: The options of a named queue.
       type: object
       properties:
-        type: {type: string, description: "standard or fifo.", default: standard}
-        message_group_field: {type: string, description: "The payload field that holds the message group."}
-        concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: "Maximum jobs in flight across the mesh."}
-        max_retries: {type: integer, minimum: 1, default: 3, description: "Failed attempts before a job is dead-lettered."}
-        backoff_ms: {type: integer, minimum: 1, default: 1000}
-        backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
-        backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
-        backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
-        incompatible_grace_ms: {type: integer, minimum: 0, description: "How long a message waits for a worker that can decode it. The default is one hour."}
-        result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
-        result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
-        timeout_ms: {type: integer, minimum: 1, default: 1800000}
-        max_priority: {type: integer, minimum: 0, maximum: 255, description: "The highest priority; 0 disables priorities. It cannot be changed."}
-        priority_field: {type: string, description: "The payload field that holds the priority."}
-        on_dead_letter: {type: string, description: "FIFO queues only: continue, block or divert."}
-        rate_limit: {type: string, description: "Maximum job starts per period across the mesh, such as 100/1m, or none."}
-        group_rate_limit: {type: string, description: "Like rate_limit, for each message group."}
-        group_concurrency: {type: integer, minimum: 1, maximum: 65536, description: "Maximum jobs in flight of each message group."}
-        serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group."}
-        delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
-        poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}
-        redeliver_on_engine_restart: {type: boolean, description: Has no effect.}
+        # A named queue's options. Code generated from pkg/protocol/option_definitions.go by `make generate`. DO NOT EDIT.
+        type: {type: string, default: standard, description: "Selects concurrent delivery, or \"fifo\" to deliver each message group in order, one message at a time. Values: \"standard\", \"fifo\"."}
+        message_group_field: {type: string, description: "Takes each message's group from this field of its JSON payload. A fifo queue requires it, unless serial is set."}
+        serial: {type: boolean, description: "Selects whether a FIFO queue treats all messages as one group (true) or uses the publishers' groups (false)."}
+        on_dead_letter: {type: string, description: "Selects how a FIFO group proceeds after one of its messages is dead-lettered. Default: \"continue\". Values: \"continue\", \"block\", \"divert\"."}
+        max_priority: {type: integer, minimum: 0, maximum: 255, description: "Enables priorities up to this value. Default: no priorities. 0 selects the default."}
+        priority_field: {type: string, description: "Takes each message's priority from this field of its JSON payload."}
+        concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: "Limits the deliveries in flight across all workers. Default: no limit, or 10 for a named queue that no application declares."}
+        group_concurrency: {type: integer, minimum: 1, maximum: 65536, description: "Limits the deliveries in flight of each message group across all workers. Default: no limit."}
+        rate_limit: {type: string, description: "Limits the deliveries, including retries, that start in any period across all workers. Default: \"none\"."}
+        group_rate_limit: {type: string, description: "Limits the delivery rate of each message group, as rate_limit does for the queue. Default: \"none\"."}
+        delay_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Sets the minimum time between a publish and its first delivery. Default: no delay."}
+        timeout_ms: {type: integer, minimum: 1, maximum: 31536000000, default: 1800000, description: "Limits the duration of one attempt."}
+        max_retries: {type: integer, minimum: 1, maximum: 1000000, default: 3, description: "Sets the number of failed attempts, including the first, after which a message is dead-lettered."}
+        backoff_ms: {type: integer, minimum: 1, maximum: 31536000000, default: 1000, description: "Sets the delay before the second attempt."}
+        backoff_type: {type: string, description: "Selects how the retry delay grows from backoff_ms. Default: \"exponential\", which doubles the delay with each attempt. Values: \"exponential\", \"linear\", \"fixed\"."}
+        backoff_max_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Caps the retry delay. Default: 1h, or backoff_ms if that is longer. 0 selects the default."}
+        backoff_jitter: {type: string, description: "Shortens each retry delay at random: \"equal\" by up to a half, and \"full\" by up to seven eighths. Default: \"none\", or \"equal\" for a webhook without max_retries. Values: \"none\", \"equal\", \"full\"."}
+        incompatible_grace_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Limits how long a message waits for a worker that can decode it, before it is dead-lettered. Default: 1h. 0 selects the default."}
+        result_ttl_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Keeps the result or error of each finished message for this long. Default: no results are kept. 0 selects the default."}
+        result_max_bytes: {type: integer, minimum: 0, maximum: 1125899906842624, description: "Limits the total size of the kept results. Default: no limit. 0 selects the default."}
+        poll_interval_ms: {type: integer, minimum: 0, maximum: 31536000000, description: "Accepted for compatibility and ignored: Waybill does not poll."}
+        redeliver_on_engine_restart: {type: boolean, description: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."}
+        # End of generated code.
 
     Application:
       type: object

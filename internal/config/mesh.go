@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -159,46 +158,6 @@ func observerKeys() []Key {
 			Name: "observer_grace_ms", Kind: Number, Default: int64(wire.DefaultObserverGraceMs), Max: maxMillis,
 			Doc: "How long the ID of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds.",
 		},
-	}
-}
-
-func queueKeys() []Key {
-	d := wire.DefaultQueueDefinition()
-	return []Key{
-		{
-			Name: "type", Default: string(d.Type), Parse: parseQueueType, Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)},
-			Synonyms: []string{string(protocol.TypeConcurrent)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order.",
-		},
-		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Groups take turns. Required for fifo queues, unless serial is set."},
-		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
-		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},
-		{Name: "concurrency", Kind: Number, Default: int64(d.QueueConcurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh. A queue that an application declares has no limit by default."},
-		{Name: "group_concurrency", Kind: Number, Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs of one message group that run concurrently. If unset, there is no limit."},
-		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
-		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds."},
-		{
-			Name: "backoff_type", Allowed: []string{string(protocol.BackoffExponential), string(protocol.BackoffLinear), string(protocol.BackoffFixed)},
-			Doc: "How the retry delay grows with each attempt. If unset, it is exponential.",
-		},
-		{
-			Name: "backoff_max_ms", Kind: Number, Max: maxMillis,
-			Doc: "Maximum retry delay, in milliseconds. If unset or 0, it is the larger of one hour and backoff_ms.",
-		},
-		{
-			Name: "backoff_jitter", Allowed: []string{string(protocol.JitterNone), string(protocol.JitterEqual), string(protocol.JitterFull)},
-			Doc: "Shortens each retry delay at random: equal by up to a half, and full by up to seven eighths. If unset, it is none.",
-		},
-		{Name: "timeout_ms", Kind: Number, Default: d.TimeoutMs, Min: 1, Max: maxMillis, Doc: "Timeout of each attempt, in milliseconds."},
-		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; a definition cannot change it later."},
-		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
-		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
-		{Name: "rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},
-		{Name: "group_rate_limit", Parse: parseRateLimit, Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
-		{Name: "incompatible_grace_ms", Kind: Number, Max: maxMillis, Doc: "How long a job waits for a worker that can decode it before it is dead-lettered, in milliseconds. If unset or 0, one hour."},
-		{Name: "result_ttl_ms", Kind: Number, Max: maxMillis, Doc: "How long the result or error of a finished job is kept, in milliseconds. If unset or 0, none is kept."},
-		{Name: "result_max_bytes", Kind: Number, Max: 1 << 50, Doc: "Maximum total size of the kept results, in bytes. If unset or 0, there is no limit."},
-		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},
-		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."},
 	}
 }
 

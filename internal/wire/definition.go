@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"encoding/json"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -58,16 +59,7 @@ func (d QueueDefinition) Validate() error {
 	if d.Type == protocol.TypeFIFO && d.GroupField == "" && !d.Serial.IsSet {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "message_group_field is missing: a %s named queue requires the name of the job data field that holds the group (group_field), or the option serial", protocol.TypeFIFO)
 	}
-	if d.Backpressure.IsSet {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "backpressure does not apply to a named queue, because its jobs belong to no execution: omit it")
-	}
-	if d.MaxFailed.IsSet {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "max_failed does not apply to a named queue, because its jobs belong to no execution: omit it")
-	}
-	if d.OnceField != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "once_field does not apply to a named queue, because its jobs belong to no execution: enqueue with a unique key or a deduplication id instead")
-	}
-	return d.QueueOptions.Validate(protocol.KindWork)
+	return cmp.Or(d.CheckQueueKind(protocol.QueueKindNamed), d.QueueOptions.Validate(protocol.KindWork))
 }
 
 // Warnings returns a message for each field that is set but has no effect.

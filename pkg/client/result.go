@@ -17,14 +17,6 @@ import (
 // MessageStatus holds the state of a message and, once it has finished, its result or error.
 type MessageStatus = protocol.MessageStatus
 
-// ResultTTL makes the queue keep the result or error of each finished message for d, which WaitResult requires. The
-// resolution and minimum are one millisecond. By default, a queue keeps no results. Observers cannot have this option.
-func ResultTTL(d time.Duration) QueueOption { return option("result_ttl_ms", d.Milliseconds()) }
-
-// ResultMaxBytes limits the total size of the queue's kept results, counting 200 extra bytes for each. Those
-// that expire first are evicted. The minimum is 1 MiB, and the default is no limit. It requires ResultTTL.
-func ResultMaxBytes(n int64) QueueOption { return option("result_max_bytes", n) }
-
 // MessageStatus returns the status of the message with the given Receipt.Handle. Any client whose user may publish to
 // the message's queue can use the handle. MessageStatus returns NOT_FOUND if the message has finished and its result is
 // not kept (see ResultTTL).

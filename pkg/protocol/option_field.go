@@ -36,52 +36,63 @@ func (o *Optional[T]) UnmarshalJSON(b []byte) error {
 
 // optionField is one field of a QueueOptions value.
 type optionField struct {
-	name    string // in JSON
-	pointer any
-	allowed string // describes the valid values
-	isValid func() bool
+	*OptionDefinition
+	value reflect.Value
 }
 
-func enumField[T ~string](name string, p *T, values ...T) optionField {
-	words := make([]string, len(values))
-	for i, v := range values {
-		words[i] = string(v)
+// fields yields each field of o.
+func (o *QueueOptions) fields(yield func(optionField) bool) {
+	all := reflect.ValueOf(o).Elem()
+	for i := range optionDefinitions {
+		if !yield(optionField{&optionDefinitions[i], all.Field(i)}) {
+			return
+		}
 	}
-	last := len(words) - 1
-	return optionField{name, p, strings.Join(words[:last], ", ") + " or " + words[last], func() bool { return slices.Contains(values, *p) }}
 }
 
-func numberField[T uint8 | int | int64](name string, p *T, low, high T) optionField {
-	return optionField{name, p, fmt.Sprintf("a whole number from %d to %d", low, high), func() bool { return low <= *p && *p <= high }}
+func (f optionField) isSet() bool { return !f.value.IsZero() }
+
+// number returns the value of an integer field.
+func (f optionField) number() int64 {
+	switch {
+	case f.value.CanInt():
+		return f.value.Int()
+	case f.value.CanUint():
+		return int64(f.value.Uint())
+	default:
+		return f.value.Field(0).Int() // Optional.Value
+	}
 }
 
-func payloadField(name string, p *string) optionField {
-	isValid := func() bool { return *p != "" && len(*p) <= MaxGroup && strings.TrimSpace(*p) == *p }
-	return optionField{name, p, fmt.Sprintf("the name of a payload field, 1 to %d bytes", MaxGroup), isValid}
+func (f optionField) isValid() bool {
+	isInRange := func(n int64) bool { return f.Type.Min <= n && n <= f.Type.Max }
+	switch text := f.value.String(); f.Type.Form {
+	case FormBoolean:
+		return true
+	case FormChoice:
+		return slices.Contains(f.Type.Choices, text)
+	case FormPayloadField:
+		return isInRange(int64(len(text))) && strings.TrimSpace(text) == text
+	case FormRate:
+		return text != "" && RateLimit(text).Validate() == nil
+	case FormRetention:
+		d, isDuration := Retention(text).Duration()
+		return Retention(text) == RetentionForever || isDuration && isInRange(d.Milliseconds())
+	default:
+		return isInRange(f.number())
+	}
 }
-
-func rateField(name string, p *RateLimit) optionField {
-	return optionField{name, p, rateLimitForms, func() bool { return *p != "" && p.Validate() == nil }}
-}
-
-// storedIn returns f for a value that is inside the given Optional.
-func (f optionField) storedIn(optional any) optionField {
-	f.pointer = optional
-	return f
-}
-
-func (f optionField) isSet() bool { return !reflect.ValueOf(f.pointer).Elem().IsZero() }
 
 func (f optionField) set(value json.RawMessage) error {
 	if string(value) == "null" {
-		reflect.ValueOf(f.pointer).Elem().SetZero()
+		f.value.SetZero()
 		return nil
 	}
 	parsed, cause := f.parse(value)
 	if cause != nil {
-		return Errorf(CodeInvalidArgs, "invalid %s %.64s: %v", f.name, value, cause)
+		return Errorf(CodeInvalidArgs, "invalid %s %.64s: %v", f.Name, value, cause)
 	}
-	if json.Unmarshal(parsed, f.pointer) != nil || !f.isValid() {
+	if json.Unmarshal(parsed, f.value.Addr().Interface()) != nil || !f.isValid() {
 		return f.invalid(value)
 	}
 	return nil
@@ -94,18 +105,19 @@ func (f optionField) parse(value json.RawMessage) (_ json.RawMessage, cause erro
 	if isText := json.Unmarshal(value, &text) == nil; !isText {
 		return value, nil
 	}
-	switch f.pointer.(type) {
-	case *uint8, *int, *int64, *Optional[int64]:
-		n, err := typed.ParseNamedInt(f.name, text)
+	switch f.Type.Form {
+	case FormChoice, FormPayloadField:
+	case FormInteger, FormDuration, FormSize:
+		n, err := typed.ParseNamedInt(f.Name, text)
 		return strconv.AppendInt(nil, n, 10), err
-	case *Optional[bool]:
+	case FormBoolean:
 		isSet, err := typed.ParseBool(text)
 		return strconv.AppendBool(nil, isSet), err
-	case *RateLimit:
+	case FormRate:
 		if typed.Word(text) != string(RateLimitNone) {
 			_, cause = typed.ParseRateLimit(text)
 		}
-	case *Retention:
+	case FormRetention:
 		if _, err := typed.ParseDuration(text); err != nil && typed.Word(text) != string(RetentionForever) {
 			cause = fmt.Errorf("%w; or use %s", err, RetentionForever)
 		}
@@ -114,10 +126,29 @@ func (f optionField) parse(value json.RawMessage) (_ json.RawMessage, cause erro
 }
 
 func (f optionField) encode() json.RawMessage {
-	value, _ := json.Marshal(f.pointer) //nolint:errchkjson // the fields are strings, numbers and booleans
+	value, _ := json.Marshal(f.value.Interface()) //nolint:errchkjson // the fields are strings, numbers and booleans
 	return value
 }
 
 func (f optionField) invalid(value json.RawMessage) error {
-	return Errorf(CodeInvalidArgs, "invalid %s %.64s: must be %s", f.name, value, f.allowed)
+	var allowed string
+	switch f.Type.Form {
+	case FormInteger, FormDuration, FormSize:
+		allowed = fmt.Sprintf("a whole number from %d to %d", f.Type.Min, f.Type.Max)
+	case FormChoice:
+		allowed = joinWithOr(f.Type.Choices)
+	case FormRate:
+		allowed = rateLimitForms
+	default:
+		allowed = f.Values()
+	}
+	return Errorf(CodeInvalidArgs, "invalid %s %.64s: must be %s", f.Name, value, allowed)
+}
+
+// joinWithOr returns a list such as "a, b or c".
+func joinWithOr(words []string) string {
+	if last := len(words) - 1; last > 0 {
+		return strings.Join(words[:last], ", ") + " or " + words[last]
+	}
+	return strings.Join(words, "")
 }

@@ -19,8 +19,3 @@ func (r Retention) Duration() (time.Duration, bool) {
 	d, err := typed.ParseDuration(string(r))
 	return d, err == nil
 }
-
-func (r Retention) isValid() bool {
-	d, ok := r.Duration()
-	return r == RetentionForever || ok && d.Milliseconds() <= MaxDurationMs
-}

@@ -255,7 +255,9 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			want := fieldsOf(reflect.TypeOf(example))
 			if name == "QueueDefinition" {
 				want = slices.DeleteFunc(want, func(field string) bool {
-					return slices.Contains([]string{"retention", "once_field", "backpressure", "max_failed"}, field)
+					return slices.ContainsFunc(protocol.OptionDefinitions(), func(d protocol.OptionDefinition) bool {
+						return d.Name == field && !d.AppliesTo(protocol.QueueKindNamed)
+					})
 				})
 				for i, field := range want {
 					want[i] = cmp.Or(wire.ConfigNames[field], field)

@@ -85,7 +85,10 @@ func fixtureName(document any) string {
 }
 
 func TestFixtures_CoverEveryType(t *testing.T) {
-	known := map[string]bool{"PublishStamp": true, "PublishSlot": true, "Optional": true, "Operation": true, "OperationInfo": true, "WorkersDigest": true} // not JSON objects
+	known := map[string]bool{ // not JSON objects
+		"PublishStamp": true, "PublishSlot": true, "Optional": true, "Operation": true, "OperationInfo": true, "WorkersDigest": true,
+		"OptionDefinition": true, "OptionType": true,
+	}
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
 	}

@@ -129,11 +129,8 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The configuration has no keys for the options of routes, so its own error would give no reason.
-	routeOptions := protocol.QueueOptions{
-		OnceField: requested.OnceField, Backpressure: requested.Backpressure, MaxFailed: requested.MaxFailed,
-	}
-	if err := (wire.QueueDefinition{QueueOptions: routeOptions}).Validate(); err != nil {
+	// The configuration has no keys for the options of other queues, so its own error would give no reason.
+	if err := requested.CheckQueueKind(protocol.QueueKindNamed); err != nil {
 		return nil, err
 	}
 	if requested.Type == protocol.TypeConcurrent {
