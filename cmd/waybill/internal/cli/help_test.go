@@ -1,15 +1,12 @@
 package cli
 
 import (
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/alecthomas/kong"
 	"github.com/google/go-cmp/cmp"
-
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
@@ -118,15 +115,17 @@ func TestCommands_StayFewAndConsistent(t *testing.T) {
 	}
 }
 
-func TestOptionFlags_MatchQueueOptions(t *testing.T) {
-	names := func(options reflect.Type) (all []string) {
-		for f := range options.Fields() {
-			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			all = append(all, strings.TrimSuffix(f.Name, "Ms")+" "+name)
+func TestOptionFlags_KeepReleasedNames(t *testing.T) {
+	const released = "type group-field serial on-dead-letter max-priority priority-field once-field queue-concurrency " +
+		"group-concurrency rate-limit group-rate-limit backpressure max-failed delay timeout max-retries backoff backoff-type " +
+		"backoff-max backoff-jitter incompatible-grace result-ttl result-max-bytes retention"
+	commands := mustParser(t).Model.Leaves(true)
+	for _, path := range []string{"work", "observe", "queue define", "webhook add"} {
+		command := commands[slices.IndexFunc(commands, func(c *kong.Node) bool { return pathOf(c) == path })]
+		for name := range strings.FieldsSeq(released) {
+			if !slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == name && f.Group.Key == optionsGroup }) {
+				t.Errorf("%s: got no queue option --%s, want one", path, name)
+			}
 		}
-		return all
-	}
-	if diff := cmp.Diff(names(reflect.TypeFor[protocol.QueueOptions]()), names(reflect.TypeFor[optionFlags]())); diff != "" {
-		t.Errorf("optionFlags must have a flag for each option (-options +flags):\n%s", diff)
 	}
 }

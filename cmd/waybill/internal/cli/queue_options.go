@@ -1,12 +1,16 @@
 package cli
 
 import (
-	"cmp"
 	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/optiontext"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -15,44 +19,61 @@ import (
 // optionsGroup is the help section of optionFlags.
 const optionsGroup = "options"
 
-// optionFlags has a flag for each of the protocol.QueueOptions. Its JSON form holds the flags that are set.
+// optionFlags has a flag for each of the protocol.QueueOptions. newParser initializes it.
 type optionFlags struct {
-	Type              *string            `json:"type,omitempty" enum:"concurrent,standard,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
-	GroupField        string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Groups take turns. Implies --type fifo unless --type concurrent is given."`
-	Serial            *bool              `json:"serial,omitempty" negatable:"" help:"Treat all messages as one group, or with --no-serial use the publishers' groups. Implies --type fifo. By default, only observers are serial."`
-	OnDeadLetter      *string            `json:"on_dead_letter,omitempty" enum:"continue,block,divert" placeholder:"ACTION" help:"Action when a message of a FIFO queue is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default continue."`
-	MaxPriority       *int               `json:"max_priority,omitempty" placeholder:"1-255" help:"Enable priorities up to this value; higher priorities are capped to it. Default: no priorities."`
-	PriorityField     string             `json:"priority_field,omitempty" placeholder:"FIELD" help:"Take each message's priority from this field of its JSON payload. Not for observers."`
-	OnceField         string             `json:"once_field,omitempty" placeholder:"FIELD" help:"Store only the first message of an execution for each value of this field of its JSON payload. Only for routes."`
-	QueueConcurrency  *int               `json:"queue_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages in flight across all workers, for a route in each execution. Default unlimited, or 10 for a named queue that no application declares."`
-	GroupConcurrency  *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers, for a route in each execution. Default unlimited."`
-	RateLimit         string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. For a route in all executions, it limits them together. Default none."`
-	GroupRateLimit    string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
-	Backpressure      *bool              `json:"backpressure,omitempty" negatable:"" help:"Pause deliveries while a route that this route feeds has a large backlog in the same execution. Only for routes. Default: on for the stages of an application."`
-	MaxFailed         *int64             `json:"max_failed,omitempty" placeholder:"N" help:"Failure budget: the number of this route's failed items that each execution may skip, once it has nothing else to run. Only for routes. Default 0."`
-	Delay             *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
-	Timeout           *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
-	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default. A webhook is retried for a day."`
-	Backoff           *config.DurationMs `json:"backoff_ms,omitempty" placeholder:"TIME" help:"Delay before the second attempt. Default 1s."`
-	BackoffType       *string            `json:"backoff_type,omitempty" enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts: exponential, linear or fixed. Default exponential."`
-	BackoffMax        *config.DurationMs `json:"backoff_max_ms,omitempty" placeholder:"TIME" help:"Maximum delay between attempts. Default: the larger of 1h and --backoff."`
-	BackoffJitter     *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
-	IncompatibleGrace *config.DurationMs `json:"incompatible_grace_ms,omitempty" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default 1h."`
-	ResultTTL         *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
-	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" type:"size" help:"Maximum total size of the kept results; the oldest are evicted. Default: no limit."`
-	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default forever with an id, a consumer group or a webhook, and otherwise 30s."`
+	Values any `embed:""` // points to an optionFlagsType, whose JSON form holds the flags that are set
 }
+
+// optionFlagsType returns a struct type with a field for each option, because kong reads flags only from struct tags.
+var optionFlagsType = sync.OnceValue(func() reflect.Type {
+	definitions := protocol.OptionDefinitions()
+	fields := make([]reflect.StructField, len(definitions))
+	for i, d := range definitions {
+		fields[i] = optionFlag(d)
+	}
+	return reflect.StructOf(fields)
+})
+
+func optionFlag(d protocol.OptionDefinition) reflect.StructField {
+	var value any
+	var tags string
+	switch d.Type.Form {
+	case protocol.FormBoolean:
+		value, tags = new(bool), `negatable:""`
+	case protocol.FormInteger:
+		value, tags = new(int64), `placeholder:"N"`
+	case protocol.FormDuration:
+		value, tags = new(config.DurationMs), `placeholder:"TIME"`
+	case protocol.FormSize:
+		value, tags = new(int64), `placeholder:"BYTES" type:"size"`
+	case protocol.FormChoice:
+		value, tags = new(string), fmt.Sprintf(`placeholder:"CHOICE" enum:%q`, strings.Join(d.Type.Choices, ","))
+	case protocol.FormPayloadField:
+		value, tags = "", `placeholder:"FIELD"`
+	case protocol.FormRate:
+		value, tags = "", `placeholder:"N/TIME"`
+	case protocol.FormRetention:
+		value, tags = "", `placeholder:"TIME"`
+	}
+	help := strings.Replace(optiontext.Flag.Describe(d), "s ", " ", 1) // makes the first verb an imperative
+	tags += fmt.Sprintf(` json:"%s,omitempty" name:%q help:%q`, d.Name, strings.TrimPrefix(optiontext.Flag.Name(d), "--"), help)
+	return reflect.StructField{Name: optiontext.GoField.Name(d), Type: reflect.TypeOf(value), Tag: reflect.StructTag(tags)}
+}
+
+func (f optionFlags) isEmpty() bool { return reflect.ValueOf(f.Values).Elem().IsZero() }
 
 // addTo adds the flags that are set to patch, and makes all of its values canonical.
 func (f optionFlags) addTo(patch wire.OptionPatch) error {
-	if f.GroupField != "" || f.Serial != nil {
-		f.Type = cmp.Or(f.Type, new(string(protocol.TypeFIFO)))
-	}
-	encoded, err := json.Marshal(f)
+	encoded, err := json.Marshal(f.Values)
 	if err != nil {
 		return err
 	}
-	err = json.Unmarshal(encoded, &patch)
+	var given wire.OptionPatch
+	err = json.Unmarshal(encoded, &given)
+	if given["group_field"] != nil || given["serial"] != nil {
+		patch["type"] = json.RawMessage(`"` + protocol.TypeFIFO + `"`) // --type replaces it
+	}
+	maps.Copy(patch, given)
 	clientwire.CanonicalizeOptions(patch)
 	return err
 }

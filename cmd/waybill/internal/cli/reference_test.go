@@ -61,7 +61,7 @@ var flagSets = []flagSet{
 	{"Node flags", reflect.TypeFor[nodeFlags]()},
 	{"Delivery flags", reflect.TypeFor[deliveryFlags]()},
 	{"Handler flags", reflect.TypeFor[handlerFlags]()},
-	{"Queue option flags", reflect.TypeFor[optionFlags]()},
+	{"Queue option flags", optionFlagsType()},
 	{"Run flags", reflect.TypeFor[runFlags]()},
 	{"Selector flags", reflect.TypeFor[dlqSelector]()},
 	{"Restriction flags", reflect.TypeFor[restrictionFlags]()},

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -102,6 +103,9 @@ type meshCmd struct {
 
 // newParser returns the command-line parser, which stores the parsed values in c.
 func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong, error) {
+	for _, flags := range []*optionFlags{&c.Work.Options, &c.Observe.Options, &c.Queue.Define.Options, &c.Webhook.Add.Options} {
+		flags.Values = reflect.New(optionFlagsType()).Interface()
+	}
 	return kong.New(c, append([]kong.Option{
 		kong.Name("waybill"), kong.Description(description), kong.Vars{"version": "waybill " + version + ", wire " + protocol.Version},
 		cmdline.TypedValues(), cmdline.Words[wire.Role](), cmdline.Words[protocol.ExecutionState](), cmdline.Words[completionFlag](),

@@ -13,7 +13,7 @@ import (
 
 // serve handles the calls and jobs of --function until Ctrl-C.
 func (c *workCmd) serve(a *app) error {
-	if c.AllExecutions || c.Count > 0 || c.Options != (optionFlags{}) {
+	if c.AllExecutions || c.Count > 0 || !c.Options.isEmpty() {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--function cannot be combined with --all-executions, --count or queue options: set the options of a named queue with `waybill queue define`")
 	}
 	var opts []client.HandleOption
