@@ -28,6 +28,7 @@ const header = "Code generated from pkg/protocol/option_definitions.go by `make 
 var outputs = []struct{ template, file string }{
 	{"protocol.go", "pkg/protocol/options_generated.go"},
 	{"client.go", "pkg/client/queue_option_generated.go"},
+	{"options.py", "sdk/python/src/waybill/_wire/_queue_options.py"},
 	{"table.md", "docs/reference/queue-options.md"},
 	{"SubscriptionSpec.yaml", "docs/reference/asyncapi.yaml"},
 	{"QueueDefinition.yaml", "docs/reference/asyncapi.yaml"},

@@ -46,13 +46,12 @@ from waybill._wire._options import (
     AppOptions,
     ConnectOptions,
     HandlerOptions,
-    JobQueueOptions,
     ListenOptions,
     ObserveOptions,
-    QueueOptions,
     StageOptions,
     WorkOptions,
 )
+from waybill._wire._queue_options import JobQueueOptions, QueueOptions
 
 __all__ = [
     "App",

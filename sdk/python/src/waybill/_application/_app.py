@@ -30,7 +30,8 @@ from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Destination, Job
-from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, JobQueueOptions, StageOptions
+from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, StageOptions
+from waybill._wire._queue_options import JobQueueOptions
 
 APPS: weakref.WeakSet[App] = weakref.WeakSet()
 TEST_URLS: list[str] = []

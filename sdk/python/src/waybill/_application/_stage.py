@@ -39,7 +39,7 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
     """A function that `App.stage` has declared."""
 
     _kind = "stage"
-    _known_options = _options.StageOptions.__optional_keys__
+    _known_options = _options.known_options(_options.StageOptions.__optional_keys__, "route")
 
     @overload
     def using(self, **options: Unpack[PublishOptions]) -> Self: ...
@@ -406,8 +406,8 @@ def _end_message(job: object) -> Message | None:
         raise invalid(f"invalid on_end of type {type(job).__name__}: pass a function that App.job has declared")
     if not job._types().end_parameter:
         raise invalid(f"the {job._key} cannot be on_end: give it exactly one parameter, annotated with waybill.RunEnd")
-    queue = job._app._queues.options.get(job._queue, {})
-    if queue.get("type") != "concurrent" and queue.get("group_field", "id") not in ("id", "outcome", "sequence"):
+    queue = _options.option_patch(job._app._queues.options.get(job._queue, {}), ())
+    if queue.get("type") == "fifo" and queue.get("group_field", "id") not in ("id", "outcome", "sequence"):
         reason = f"a RunEnd lacks the group_field of the queue {job._queue}"
         raise invalid(f"the {job._key} cannot be on_end, because {reason}: give the job another queue")
     _check_held(job._key, job._publish_options, "be on_end")

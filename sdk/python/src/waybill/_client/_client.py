@@ -21,7 +21,8 @@ from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import FunctionHandler, Handler
 from waybill._wire._errors import Code, Duration, WaybillError, check_seconds, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic, payload
-from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, WorkOptions
+from waybill._wire._queue_options import QueueOptions
 
 DEFAULT_URL = "nats://127.0.0.1:4222"
 

@@ -1,20 +1,30 @@
 """The options of clients, subscriptions and queues, and their wire form."""
 
 import json
+import math
+import re
 import uuid
 from collections.abc import Collection, Mapping
-from typing import Any, Literal, TypedDict
+from datetime import timedelta
+from typing import Any, TypedDict
 
 from opentelemetry.trace import TracerProvider
 
 from waybill._wire import _names, _typed
 from waybill._wire._auth import Auth
 from waybill._wire._errors import Code, Duration, WaybillError, invalid, milliseconds
+from waybill._wire._queue_options import (
+    DEFINITIONS,
+    JobQueueOptions,
+    ListenerQueueOptions,
+    QueueOptions,
+    RouteQueueOptions,
+)
 
 DEFAULT_CONCURRENCY = 10
 MAX_CONCURRENCY = 65536
 
-OnDeadLetter = Literal["continue", "block", "divert"]
+_SURROUNDING_SPACE = re.compile(r"^[^\S\x1c-\x1f]|[^\S\x1c-\x1f]\Z")  # unlike Python, the mesh has no space in 1C to 1F
 
 
 class AppOptions(TypedDict, total=False):
@@ -45,86 +55,6 @@ class ConnectOptions(AppOptions, total=False):
     the same name and namespace, so set a stable name in a container. Message histories show it as the publisher."""
 
 
-class _DeliveryOptions(TypedDict, total=False):
-    type: Literal["concurrent", "fifo"]
-    """`fifo` delivers each message group in order, one at a time, and for a stage or route within each run. The
-    default is `concurrent`."""
-    on_dead_letter: OnDeadLetter
-    """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
-    max_priority: int
-    """1 to 255 enables priorities. A named queue cannot change it later."""
-    timeout: Duration
-    """The seconds allowed for one attempt. The default is 1,800, or 30 for an observer. A subscription's value applies
-    only to its own deliveries."""
-
-
-class JobQueueOptions(_DeliveryOptions, total=False):
-    """The options of `App.queue`, which every other kind of queue has too."""
-
-    group_field: str
-    """Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
-    `type` is `concurrent`."""
-    serial: bool
-    """Enables FIFO order. True treats all messages as one group, which is the default of a FIFO observer. False uses
-    the publishers' groups."""
-    priority_field: str
-    """Takes each message's priority from this field of its JSON payload. Observers cannot have it."""
-    queue_concurrency: int
-    """The most deliveries in flight across all workers, for a stage or route in each run. The default is no limit, or
-    10 for a named queue that no application declares."""
-    group_concurrency: int
-    """Like `queue_concurrency`, for each message group, and so for a stage in each run. The default is no limit."""
-    rate_limit: str
-    """The most deliveries, including retries, that start in any period across all workers, such as `10/s` or
-    `100/5m`. With `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a stage or `*/ROUTE` it
-    applies to all runs together, which take turns."""
-    group_rate_limit: str
-    """Like `rate_limit`, for each message group. On a stage or `*/ROUTE`, a group's limit spans all runs."""
-    delay: Duration
-    """The seconds between a publish and its first delivery. The default is 0."""
-    max_retries: int
-    """The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3."""
-    backoff: Duration
-    """The seconds before the second attempt. The default is 1."""
-    backoff_type: Literal["exponential", "linear", "fixed"]
-    """How the retry delay grows. The default is `exponential`, which doubles it with each attempt."""
-    backoff_max: Duration
-    """The maximum retry delay in seconds, at least `backoff`. The default is 3,600, or `backoff` if that is longer."""
-    backoff_jitter: Literal["none", "equal", "full"]
-    """Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`."""
-    incompatible_grace: Duration
-    """The seconds for which a message waits for a worker that can decode its arguments, from the first time that one
-    hands it back. It is then dead-lettered. The default is 3,600."""
-    result_ttl: Duration
-    """The seconds for which the result or error of a finished message is kept, which `Handle.result` requires. By
-    default, none is kept. Observers cannot have it."""
-    result_max_bytes: int
-    """Limits the total size of the kept results, from 1 MiB. The default is no limit. It requires `result_ttl`."""
-
-
-class _RouteOptions(TypedDict, total=False):
-    backpressure: bool
-    """Pauses a route's deliveries while a route that it feeds has a large backlog in the same execution. The default is
-    True for the stage of an `App`, and otherwise False. Only routes can have it."""
-    max_failed: int
-    """The failure budget: how many of this route's failed items each run may skip without an operator. A run skips them
-    once it has all of its input and nothing else to run, if every failing route has had a success and fits its budget.
-    Otherwise the run fails and skips nothing. The default is 0. Only routes can have it."""
-
-
-class QueueOptions(JobQueueOptions, _RouteOptions, total=False):
-    """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
-
-    An omitted option keeps the value that the queue has stored.
-    """
-
-    once_field: str
-    """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it."""
-    retention: Duration | Literal["forever"]
-    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default is
-    `"forever"` with an `observer_id` or a `consumer_group`, and otherwise 30."""
-
-
 class _SubscriptionOptions(TypedDict, total=False):
     name: str
     """The name in listings. The default is the route or topic."""
@@ -132,7 +62,7 @@ class _SubscriptionOptions(TypedDict, total=False):
     """The most handlers that this worker runs at once, up to 65,536. The default is 10, and 0 pauses delivery."""
 
 
-class ListenOptions(_SubscriptionOptions, _DeliveryOptions, total=False):
+class ListenOptions(_SubscriptionOptions, ListenerQueueOptions, total=False):
     """The options of `listen`."""
 
     execution: str
@@ -150,7 +80,7 @@ class HandlerOptions(JobQueueOptions, total=False):
     """The most runs of this handler at once in one worker. All handlers also share the worker's `--concurrency`."""
 
 
-class StageOptions(HandlerOptions, _RouteOptions, total=False):
+class StageOptions(HandlerOptions, RouteQueueOptions, total=False):
     """The options of `App.stage`."""
 
 
@@ -165,10 +95,15 @@ class ObserveOptions(WorkOptions, ListenOptions, total=False):
     """Delivers only matching messages, such as `{"input.total": {"$gte": 100}}`. See docs/reference/filters.md."""
 
 
+def known_options(options: Collection[str], queue_kind: str) -> frozenset[str]:
+    """Return `options` without the queue options that a kind of queue refuses."""
+    return frozenset(name for name in options if name not in DEFINITIONS or queue_kind in DEFINITIONS[name].queues)
+
+
 _OPTIONS_OF_KIND = {
-    "work": WorkOptions.__optional_keys__ - {"retention"},
+    "work": known_options(WorkOptions.__optional_keys__, "route"),
     "listen": ListenOptions.__optional_keys__,
-    "observe": ObserveOptions.__optional_keys__,
+    "observe": known_options(ObserveOptions.__optional_keys__, "observer"),
 }
 
 
@@ -201,8 +136,44 @@ def _boolean(option: str, value: object) -> bool:
     return value
 
 
-def _choice(option: str, value: object, *choices: str) -> str:
-    return _typed.parse(option, value, _typed.choice(*choices))
+def _payload_field(option: str, value: object, maximum: int) -> str:
+    name = text(option, value)
+    if len(name.encode(errors="surrogatepass")) > maximum or _SURROUNDING_SPACE.search(name):
+        raise invalid(f"invalid {option} {name!r:.80}: must have at most {maximum} bytes and no surrounding space")
+    return name
+
+
+def _bounded_milliseconds(option: str, value: object, minimum_ms: int, maximum_ms: int) -> int:
+    """Validate a `Duration`, and round it up to milliseconds."""
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    low, high = minimum_ms / 1000, maximum_ms / 1000
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not low <= seconds <= high:
+        limits = f"from {low:.15g} to {high:.15g}"
+        raise invalid(f"invalid {option} {value!r:.80}: must be a number of seconds {limits}, or such a timedelta")
+    return math.ceil(round(seconds * 1000, 6))
+
+
+def _queue_value(option: str, value: object, *, is_observer: bool) -> object:
+    """Validate the value of a queue option, and return its wire form."""
+    definition = DEFINITIONS[option]
+    minimum, maximum = definition.minimum, (is_observer and definition.observer_maximum) or definition.maximum
+    match definition.form:
+        case "boolean":
+            return _boolean(option, value)
+        case "integer" | "size":
+            return integer(option, value, minimum, maximum)
+        case "duration":
+            return _bounded_milliseconds(option, value, minimum, maximum)
+        case "choice":
+            return _typed.parse(option, value, _typed.choice(*definition.choices))
+        case "field":
+            return _payload_field(option, value, maximum)
+        case "rate":
+            return _typed.parse(option, value, _typed.rate)
+        case "retention":
+            if isinstance(value, str) and value.strip().lower() == "forever":
+                return "forever"
+            return f"{_bounded_milliseconds(option, value, minimum, maximum)}ms"
 
 
 def _filter(value: object) -> object:
@@ -215,31 +186,17 @@ def _filter(value: object) -> object:
         raise WaybillError(Code.INVALID_FILTER, f"the filter cannot be encoded as JSON: {error}") from None
 
 
-def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR0912 - one case per option
+def _encode(options: Mapping[str, object], *, is_observer: bool = False) -> dict[str, Any]:
     """Convert options to wire fields."""
     fields: dict[str, Any] = {}
     for option, value in options.items():
         match option:
-            case "name" | "priority_field" | "group_field" | "once_field":
+            case _ if option in DEFINITIONS:
+                fields[DEFINITIONS[option].wire_name] = _queue_value(option, value, is_observer=is_observer)
+            case "name":
                 fields[option] = text(option, value)
             case "concurrency":
                 fields[option] = integer(option, value, 0, MAX_CONCURRENCY)
-            case "queue_concurrency" | "group_concurrency":
-                fields[option] = integer(option, value, 1, MAX_CONCURRENCY)
-            case "max_retries":
-                fields[option] = integer(option, value, 1, 1_000_000)
-            case "max_failed":
-                fields[option] = integer(option, value, 0, (1 << 31) - 1)
-            case "result_max_bytes":
-                fields[option] = integer(option, value, 1 << 20, (1 << 53) - 1)
-            case "max_priority":
-                fields[option] = integer(option, value, 1, 255)
-            case "backoff" | "backoff_max" | "timeout" | "result_ttl" | "incompatible_grace":
-                fields[f"{option}_ms"] = milliseconds(option, value)
-            case "on_dead_letter":
-                fields[option] = _choice(option, value, "continue", "block", "divert")
-            case "rate_limit" | "group_rate_limit":
-                fields[option] = _typed.parse(option, value, _typed.rate)
             case "execution":
                 fields[option] = _names.EXECUTION.check(value)
             case "observer_id":
@@ -248,31 +205,17 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields["group"] = _names.GROUP.check(value)
             case "filter" if filters := _filter(value):
                 fields["filters"] = filters
-            case "retention" if isinstance(value, str) and value.strip().lower() == "forever":
-                fields[option] = "forever"
-            case "retention":
-                fields[option] = f"{milliseconds(option, value, minimum=0)}ms"
-            case "type":
-                fields[option] = _choice(option, value, "concurrent", "fifo")
-            case "serial" | "backpressure":
-                fields[option] = _boolean(option, value)
-            case "backoff_type":
-                fields[option] = _choice(option, value, "exponential", "linear", "fixed")
-            case "backoff_jitter":
-                fields[option] = _choice(option, value, "none", "equal", "full")
-            case "delay":
-                fields["delay_ms"] = milliseconds(option, value, minimum=0)
     if "serial" in fields or "group_field" in fields:
         fields.setdefault("type", "fifo")
     if "serial" in fields and fields["type"] != "fifo":
-        raise invalid("type concurrent contradicts serial, which enables FIFO order: remove one of them")
+        raise invalid(f"type {fields['type']} contradicts serial, which enables FIFO order: remove one of them")
     return fields
 
 
 def subscription_spec(kind: str, options: Mapping[str, object], **source: object) -> dict[str, Any]:
     """Return a subscription's entry in a registration. `source` has the fields that name its queue or topic."""
     check_known(kind, options, _OPTIONS_OF_KIND[kind])
-    spec = {"kind": kind, **source, **_encode(options)}
+    spec = {"kind": kind, **source, **_encode(options, is_observer=kind == "observe")}
     if "observer_id" in spec:
         spec["ref"] = ":stable"  # ends the subscription's ref; otherwise the mesh would let a UUID expire
     elif kind == "observe" and "group" not in spec:
@@ -283,5 +226,4 @@ def subscription_spec(kind: str, options: Mapping[str, object], **source: object
 def option_patch(options: Mapping[str, object], reset: Collection[str]) -> dict[str, Any]:
     """Return the `options` of a request that defines a queue."""
     check_known("define", {**options, **dict.fromkeys(reset)}, QueueOptions.__optional_keys__)
-    durations = "backoff", "backoff_max", "timeout", "delay", "result_ttl", "incompatible_grace"
-    return {f"{option}_ms" if option in durations else option: None for option in reset} | _encode(options)
+    return {DEFINITIONS[option].wire_name: None for option in reset} | _encode(options)

@@ -12,7 +12,7 @@ from django.tasks.base import TASK_MAX_PRIORITY, TASK_MIN_PRIORITY, Task
 from waybill._application._app import App
 from waybill._wire import _names
 from waybill._wire._errors import invalid
-from waybill._wire._options import AppOptions, check_known, option_patch
+from waybill._wire._options import AppOptions, check_known, known_options, option_patch
 from waybill.django._handler import close_connections
 from waybill.django._results import MAX_QUEUE_NAME
 
@@ -65,8 +65,8 @@ class Project:
     def options_of(self, queue: str) -> dict[str, Any]:
         """Return the options of a queue with the backend's defaults, which the value None removes."""
         own = self._queue_options.get(queue, {})
-        if of_routes := own.keys() & {"backpressure", "max_failed", "once_field"}:
-            raise invalid(f"the queue {queue!r} has {min(of_routes)}, which applies only to pipelines: remove it")
+        if refused := _without_none(own).keys() - known_options(own, "named queue"):
+            raise invalid(f"the queue {queue!r} has {min(refused)}, which does not apply to tasks: remove it")
         if "priority_field" in own:
             raise invalid(f"the queue {queue!r} has a priority_field: use task.using(priority=...) instead")
         defaults = {"result_ttl": _DEFAULT_RESULT_TTL}
