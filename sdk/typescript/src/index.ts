@@ -26,7 +26,7 @@ export type {
 } from "./application/declaration.js";
 export { type EndingOptions, RunEnd } from "./application/ending.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
-export type { JobQueue, JobQueueOptions } from "./application/queues.js";
+export type { JobQueue } from "./application/queues.js";
 export type { ResultSource, Results, ResultsOf } from "./application/results.js";
 export {
   type RerunOptions,
@@ -70,15 +70,14 @@ export type {
   ListenOptions,
   ObserveFunctionOptions,
   ObserveOptions,
-  OnDeadLetter,
   PublishOptions,
-  QueueOptions,
   RequestOptions,
   SignalOptions,
   StopOptions,
   SubscriptionOptions,
   WorkOptions,
 } from "./client/options.js";
+export type { JobQueueOptions, OnDeadLetter, QueueOptions } from "./client/queue-options.js";
 export type { ScopedClient } from "./client/scoped.js";
 export { closeTx, publishTx, type Transaction } from "./client/transaction.js";
 export type { Worker } from "./client/worker.js";

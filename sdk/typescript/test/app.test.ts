@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { z } from "zod";
-import { encodeQueueOptions } from "../src/client/options.js";
+import { encodeQueueOptions } from "../src/client/queue-encoding.js";
 import { createApp, type Job, Outcome, RejectError } from "../src/index.js";
 import { runHandler, startMesh } from "../src/testing.js";
 

@@ -29,6 +29,7 @@ var outputs = []struct{ template, file string }{
 	{"protocol.go", "pkg/protocol/options_generated.go"},
 	{"client.go", "pkg/client/queue_option_generated.go"},
 	{"options.py", "sdk/python/src/waybill/_wire/_queue_options.py"},
+	{"options.ts", "sdk/typescript/src/client/queue-options.ts"},
 	{"table.md", "docs/reference/queue-options.md"},
 	{"SubscriptionSpec.yaml", "docs/reference/asyncapi.yaml"},
 	{"QueueDefinition.yaml", "docs/reference/asyncapi.yaml"},

@@ -2,7 +2,9 @@ import { type Client, type Link, open } from "../client/client.js";
 import type { Executor } from "../client/consumer.js";
 import { type Control, type Invocation, invoke } from "../client/invoke.js";
 import { publishThrough } from "../client/late-emits.js";
-import { type ConnectOptions, encodeQueueOptions, rules } from "../client/options.js";
+import { type ConnectOptions, rules } from "../client/options.js";
+import { encodeQueueOptions, queueRulesOf } from "../client/queue-encoding.js";
+import type { JobQueueOptions } from "../client/queue-options.js";
 import type { Transaction } from "../client/transaction.js";
 import { authFromEnv } from "../wire/auth.js";
 import { type Codec, jsonCodec } from "../wire/codec.js";
@@ -31,7 +33,7 @@ import {
   type StageOptions,
 } from "./declaration.js";
 import { ExactCodec } from "./exact-codec.js";
-import { JobQueue, type JobQueueOptions, JobQueues } from "./queues.js";
+import { JobQueue, JobQueues } from "./queues.js";
 import { recordingLink, recordingScope } from "./recording.js";
 import type { ResultsOf } from "./results.js";
 import { Run } from "./run.js";
@@ -74,11 +76,16 @@ const appRules: is.Rules<AppOptions> = {
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const { onceField, backpressure, maxFailed, retentionMs: _retention, ...queueRules } = rules.queue;
-const handlerRules = { ...queueRules, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
+const { onceField } = rules.queue;
+const queueRules = queueRulesOf("named queue");
+const handlerRules = { ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
-const stageRules = { ...handlerRules, onceField, backpressure, maxFailed, results: resultsRule };
-const jobRules = { ...handlerRules, queue: is.rule("the result of app.queue()", (v) => v instanceof JobQueue) };
+const stageRules = { ...queueRulesOf("route"), ...handlerRules, results: resultsRule };
+const jobRules = {
+  ...queueRules,
+  ...handlerRules,
+  queue: is.rule("the result of app.queue()", (v) => v instanceof JobQueue),
+};
 
 type ResultsOption = Schema | true | undefined;
 type AnyOptions = JobOptions & StageOptions & ExternalOptions<unknown, unknown, unknown> & { results?: ResultsOption };

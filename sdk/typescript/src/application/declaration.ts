@@ -3,7 +3,8 @@
 import { type Delivery, IncompatibleError, type ReceivedDelivery } from "../client/delivery.js";
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
-import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
+import { type PublishOptions, rules } from "../client/options.js";
+import type { JobQueueOptions, RouteQueueOptions } from "../client/queue-options.js";
 import type { Transaction } from "../client/transaction.js";
 import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
 import { invalidArgs, quote } from "../wire/errors.js";
@@ -21,7 +22,7 @@ import { isReference } from "./blobs.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import { checkReadsSignals, packInput, readResult, withResults } from "./payloads.js";
-import type { JobQueue, JobQueueOptions } from "./queues.js";
+import type { JobQueue } from "./queues.js";
 import type { Results } from "./results.js";
 import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
@@ -45,7 +46,7 @@ const lazySignal = {
  * The options of a stage. `rateLimit` and `groupRateLimit` apply to all runs together. Order, `queueConcurrency`,
  * `groupConcurrency` and `maxFailed` apply to each run.
  */
-export interface StageOptions<S = unknown> extends Omit<QueueOptions, "retentionMs">, WorkerOptions<S> {
+export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOptions<S> {
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
   /**

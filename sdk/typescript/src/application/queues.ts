@@ -1,12 +1,10 @@
 // The named queues of an app's jobs.
 
-import { encodeQueueOptions, type QueueOptions } from "../client/options.js";
+import { encodeQueueOptions } from "../client/queue-encoding.js";
+import type { QueueOptions } from "../client/queue-options.js";
 import { invalidArgs, quote } from "../wire/errors.js";
 import { checkName } from "../wire/names.js";
 import type { Spec } from "./spec.js";
-
-/** The options of a named queue. They apply to all of its jobs together, across all workers. */
-export type JobQueueOptions = Omit<QueueOptions, "onceField" | "backpressure" | "maxFailed" | "retentionMs">;
 
 /** A named queue that several jobs share. Create one with `App.queue`. */
 export class JobQueue {

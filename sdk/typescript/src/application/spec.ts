@@ -1,7 +1,7 @@
 // What an app knows about one job or stage.
 
 import type { Link } from "../client/client.js";
-import type { QueueOptions } from "../client/options.js";
+import type { QueueOptions } from "../client/queue-options.js";
 import type { Logger } from "../wire/logger.js";
 import type { DeclaredQueue } from "../wire/message.js";
 import type { Tracing } from "../wire/tracing.js";

@@ -39,14 +39,12 @@ import {
   type DefineOptions,
   defaultConcurrency,
   type EnqueueOptions,
-  encodeQueueOptions,
   explicitLimit,
   type HandleOptions,
   type ListenOptions,
   type ObserveFunctionOptions,
   type ObserveOptions,
   type PublishOptions,
-  type QueueOptions,
   type RequestOptions,
   rules,
   type SignalOptions,
@@ -55,6 +53,8 @@ import {
   type WorkOptions,
 } from "./options.js";
 import { type Producer, Publisher } from "./publisher.js";
+import { encodeQueueOptions } from "./queue-encoding.js";
+import type { QueueOptions } from "./queue-options.js";
 import { ScopedClient } from "./scoped.js";
 import { Session } from "./session.js";
 import { UploadOrder } from "./upload-order.js";

@@ -4,7 +4,7 @@ import { type ErrorCode, WaybillError } from "../wire/errors.js";
 import type { DeclaredQueue } from "../wire/message.js";
 import { requestService } from "../wire/request.js";
 import type { Receipt } from "./handle.js";
-import { encodeQueueOptions } from "./options.js";
+import { encodeQueueOptions } from "./queue-encoding.js";
 
 type Send = (timeoutMs: number) => Promise<Receipt>;
 

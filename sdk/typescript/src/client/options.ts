@@ -12,8 +12,9 @@ import {
   messageRules,
   type Payload,
 } from "../wire/message.js";
-import { choice, type Parser, parse, rate } from "../wire/text.js";
 import * as is from "../wire/validate.js";
+import { encodeQueueOptions, queueRules, queueRulesOf } from "./queue-encoding.js";
+import type { ListenerQueueOptions, QueueOptions } from "./queue-options.js";
 
 export interface AbortOptions {
   /** Stops the operation, which then rejects with the signal's reason. The operation may still have taken effect. */
@@ -94,106 +95,13 @@ export interface EnqueueOptions extends PublishOptions {
   namespace?: string | undefined;
 }
 
-/** What a FIFO queue does with the rest of a group after one of its messages is dead-lettered. */
-export type OnDeadLetter = "continue" | "block" | "divert";
-
-/**
- * The options of any kind of queue, for `define`, `work` and `observe`. An omitted option keeps the value that the
- * queue has stored. In an app, it has its default instead. See docs/reference/queue-options.md.
- */
-export interface QueueOptions {
-  /**
-   * `fifo` delivers each group's messages in order, one at a time, for a route in each execution. The default is
-   * `concurrent`.
-   */
-  type?: "concurrent" | "fifo" | undefined;
-  /**
-   * Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
-   * `type` is `concurrent`.
-   */
-  groupField?: string | undefined;
-  /**
-   * Enables FIFO order. true treats all messages as one group, which is the default of a FIFO observer. false uses the
-   * publishers' groups.
-   */
-  serial?: boolean | undefined;
-  /** Applies to a FIFO queue. The default is `continue`. */
-  onDeadLetter?: OnDeadLetter | undefined;
-  /** 1 to 255 enables priorities, and higher priorities count as this value. A FIFO queue has no priorities. */
-  maxPriority?: number | undefined;
-  /** Takes each message's priority from this field of its JSON payload. Observers cannot have it. */
-  priorityField?: string | undefined;
-  /** Of a route's messages with the same string or integer in this payload field, an execution stores only the first. */
-  onceField?: string | undefined;
-  /**
-   * Limits the deliveries in flight across all workers, for a route in each execution. The default is no limit, or 10
-   * for a named queue that no app declares.
-   */
-  queueConcurrency?: number | undefined;
-  /** Like `queueConcurrency`, for each message group. The default is no limit. */
-  groupConcurrency?: number | undefined;
-  /**
-   * The most deliveries, including retries, that start in any period across all workers, such as `10/s`. With
-   * `100/1m,burst=20`, 20 of them can start at once. On a stage, and on a route in all executions, it limits all
-   * executions together. The default is `none`.
-   */
-  rateLimit?: string | undefined;
-  /** Like `rateLimit`, for each message group. On a stage, a group's limit spans all runs. */
-  groupRateLimit?: string | undefined;
-  /**
-   * Pauses a route while a route that it feeds has a large backlog in the same execution. The default is true for a
-   * stage of an app, and otherwise false. Only routes can have this option.
-   */
-  backpressure?: boolean | undefined;
-  /**
-   * The failure budget: the number of a route's failed items that each execution may skip without an operator. An
-   * execution skips them once it has all of its input and nothing else to run. It fails instead, and skips nothing, if a
-   * failing route exceeds its budget or has had no success. The default is 0. Only routes can have this option.
-   */
-  maxFailed?: number | undefined;
-  /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
-  delayMs?: number | undefined;
-  /**
-   * Limits one attempt, in milliseconds. The default is 30 minutes, or 30 s for an observer. A subscription's value
-   * applies only to its own deliveries.
-   */
-  timeoutMs?: number | undefined;
-  /** The number of failed attempts, including the first, after which a message is dead-lettered. The default is 3. */
-  maxRetries?: number | undefined;
-  /** The delay before the second attempt, in milliseconds. The default is 1 s. */
-  backoffMs?: number | undefined;
-  /** How the delay grows from `backoffMs`. The default is `exponential`, which doubles it with each attempt. */
-  backoffType?: "exponential" | "linear" | "fixed" | undefined;
-  /** The maximum delay in milliseconds, at least `backoffMs`. The default is one hour, or `backoffMs` if longer. */
-  backoffMaxMs?: number | undefined;
-  /** Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`. */
-  backoffJitter?: "none" | "equal" | "full" | undefined;
-  /**
-   * How long an observer's queue keeps receiving its topic without a subscriber, in milliseconds: up to one year, or
-   * Infinity. The default is Infinity with an `observerId` or a `consumerGroup`, and otherwise 30 s.
-   */
-  retentionMs?: number | undefined;
-  /**
-   * Keeps the result or error of each finished message for this many milliseconds, which waiting for a result
-   * requires. By default none is kept. Observers cannot have this option.
-   */
-  resultTtlMs?: number | undefined;
-  /** Limits the total size of the kept results, from 1 MiB. It requires `resultTtlMs`. The default is no limit. */
-  resultMaxBytes?: number | undefined;
-  /**
-   * How long a message waits for a worker that can decode it before it is dead-lettered, in milliseconds since a worker
-   * first handed it back. The default is one hour.
-   */
-  incompatibleGraceMs?: number | undefined;
-}
-
 export interface DefineOptions extends RequestOptions {
   /** The queue options whose defaults are restored. */
   reset?: readonly (keyof QueueOptions)[] | undefined;
 }
 
 /** The options of every subscription. */
-export interface SubscriptionOptions extends Pick<QueueOptions, "type" | "onDeadLetter" | "maxPriority" | "timeoutMs"> {
+export interface SubscriptionOptions extends ListenerQueueOptions {
   /** The name in listings. The default is the route or topic. */
   name?: string | undefined;
   /** Limits the deliveries that this client handles at once, up to 65,536. 0 pauses delivery. The default is 10. */
@@ -237,6 +145,9 @@ export interface HandleOptions {
 export const defaultConcurrency = 10;
 const maxConcurrency = 65_536;
 
+/** The rules for the options of T that are not queue options. */
+type OwnRules<T> = is.Rules<Omit<T, keyof QueueOptions>>;
+
 const abort: is.Rules<AbortOptions> = { signal: is.signal };
 const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
 const signalId = is.rule(
@@ -244,59 +155,14 @@ const signalId = is.rule(
   (v) => typeof v === "string" && v !== "" && v.isWellFormed() && Buffer.byteLength(v) <= 256,
 );
 const publish: is.Rules<PublishOptions> = { ...messageRules, ...request };
-/** The queue options that are text. Each parser returns the wire form. */
-const textOptions: Readonly<Record<string, Parser<string>>> = {
-  type: choice("concurrent", "fifo"),
-  onDeadLetter: choice("continue", "block", "divert"),
-  rateLimit: rate,
-  groupRateLimit: rate,
-  backoffType: choice("exponential", "linear", "fixed"),
-  backoffJitter: choice("none", "equal", "full"),
-};
-/** Returns the wire form of a queue option's value. It is also the rule of the textOptions. */
-const wireValue = (value: unknown, option: string) => {
-  const parser = textOptions[option];
-  return parser && value !== undefined ? parse(parser, value, option) : value;
-};
-const delivery = {
-  timeoutMs: is.duration,
-  type: wireValue,
-  onDeadLetter: wireValue,
-  maxPriority: is.integer(1, 255),
-};
-const queue: is.Rules<QueueOptions> = {
-  ...delivery,
-  groupField: is.text,
-  serial: is.flag,
-  priorityField: is.text,
-  onceField: is.text,
-  queueConcurrency: is.integer(1, maxConcurrency),
-  groupConcurrency: is.integer(1, maxConcurrency),
-  rateLimit: wireValue,
-  groupRateLimit: wireValue,
-  backpressure: is.flag,
-  maxFailed: is.integer(0, 2 ** 31 - 1),
-  delayMs: is.integer(0, is.maxScheduleMs),
-  maxRetries: is.integer(1, 1_000_000),
-  backoffMs: is.duration,
-  backoffType: wireValue,
-  backoffMaxMs: is.duration,
-  backoffJitter: wireValue,
-  retentionMs: (value, option) => value === Infinity || is.integer(0, is.yearMs)(value, option),
-  resultTtlMs: is.duration,
-  resultMaxBytes: is.integer(1 << 20, 2 ** 50),
-  incompatibleGraceMs: is.duration,
-};
-const queueOptionNames = Object.keys(queue) as (keyof QueueOptions)[];
-const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...delivery, ...abort };
-const listen: is.Rules<ListenOptions> = { ...subscription, execution: is.name("execution") };
-const observe: is.Rules<ObserveOptions> = {
+const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...abort };
+const listen = { ...subscription, execution: is.name("execution") } satisfies OwnRules<ListenOptions>;
+const observe = {
   ...listen,
-  ...queue,
   observerId: is.name("observer"),
   consumerGroup: is.name("group"),
   filter: is.record,
-};
+} satisfies OwnRules<ObserveOptions>;
 
 /** @internal The rules for the options of each operation. */
 export const rules = {
@@ -305,8 +171,9 @@ export const rules = {
   signal: { ...request, id: signalId, replace: is.flag } satisfies is.Rules<SignalOptions>,
   status: { ...request, payload: is.flag },
   publish,
-  listen,
-  observe,
+  listen: { ...listen, ...queueRulesOf("listener") },
+  observe: { ...observe, ...queueRulesOf("observer") },
+  subscribe: { ...observe, ...queueRules },
   closeExecution: { ...request, final: is.record, onEnd: is.record } satisfies is.Rules<CloseExecutionOptions>,
   connect: {
     ...abort,
@@ -323,15 +190,19 @@ export const rules = {
   } satisfies is.Rules<ConnectOptions>,
   message: { ...messageRules, to: destinationRule, data: () => {} },
   enqueue: { ...publish, namespace: is.name("namespace") } satisfies is.Rules<EnqueueOptions>,
-  work: { ...subscription, ...queue } satisfies is.Rules<WorkOptions>,
-  observeFunction: { ...observe, namespace: is.name("namespace") } satisfies is.Rules<ObserveFunctionOptions>,
+  work: { ...subscription, ...queueRulesOf("route") } satisfies OwnRules<WorkOptions>,
+  observeFunction: {
+    ...observe,
+    ...queueRulesOf("observer"),
+    namespace: is.name("namespace"),
+  } satisfies OwnRules<ObserveFunctionOptions>,
   handle: { ...abort, concurrency: is.integer(1, maxConcurrency) } satisfies is.Rules<HandleOptions>,
-  queue,
+  queue: queueRules,
   define: {
     ...request,
     reset: (value, option) => {
       if (!Array.isArray(value)) throw invalidArgs(`${option} must be an array of queue option names`);
-      for (const name of value) is.oneOf(...queueOptionNames)(name, option);
+      for (const name of value) is.oneOf(...Object.keys(queueRules))(name, option);
     },
   } satisfies is.Rules<DefineOptions>,
 };
@@ -352,20 +223,6 @@ export function subscriptionSpec(o: ObserveOptions) {
     filters: o.filter && copyFilter(o.filter),
     ...encodeQueueOptions(o),
   };
-}
-
-/** @internal Returns the wire form of validated queue options. Unset options in reset have the value null. */
-export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = []) {
-  const impliesFifo = o.serial !== undefined || (o.groupField !== undefined && o.type === undefined);
-  if (impliesFifo && wireValue(o.type, "type") === "concurrent")
-    throw invalidArgs("type is concurrent, but serial requests FIFO order: remove one of them");
-  const fields: Record<string, unknown> = {};
-  for (const name of queueOptionNames) {
-    const field = name === "retentionMs" ? "retention" : name.replace(/[A-Z]/g, "_$&").toLowerCase();
-    fields[field] = wireValue(o[name], name) ?? (reset.includes(name) ? null : undefined);
-  }
-  if (o.retentionMs !== undefined) fields.retention = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
-  return { ...fields, type: impliesFifo ? "fifo" : (fields.type as string | undefined) };
 }
 
 // JSON.stringify would drop an undefined operand or turn a RegExp into {}, and the filter would then match more

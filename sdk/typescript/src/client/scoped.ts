@@ -49,7 +49,7 @@ export class ScopedClient {
    * @throws INVALID_NAME if a name is invalid or the queue belongs to another execution.
    */
   async subscribe(name: string, subscriber: string, handler: Handler, options: ObserveOptions = {}): Promise<Worker> {
-    is.checkOptions("subscribe", options, rules.observe);
+    is.checkOptions("subscribe", options, rules.subscribe);
     checkName("subscription", subscriber);
     const named = { ...options, name: options.name ?? subscriber };
     if (!hasPrefix(name, topicPrefix)) return this.#client.work(this.execution, name, handler, named);
