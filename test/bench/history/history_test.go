@@ -82,12 +82,12 @@ func runID(i int) string { return fmt.Sprintf("shop-%016x", uint64(i)*0x9e3779b9
 
 // each calls f concurrently with the numbers below end, and returns the calls per second.
 func (s *shop) each(end int, f func(i int) error) float64 {
-	var group errgroup.Group
+	group, ctx := errgroup.WithContext(s.b.Context())
 	var taken atomic.Int64
 	began := time.Now()
 	for range concurrency {
 		group.Go(func() (err error) {
-			for i := int(taken.Add(1)) - 1; i < end && err == nil; i = int(taken.Add(1)) - 1 {
+			for i := int(taken.Add(1)) - 1; i < end && err == nil && ctx.Err() == nil; i = int(taken.Add(1)) - 1 {
 				err = f(i)
 			}
 			return err

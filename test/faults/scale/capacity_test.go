@@ -103,14 +103,18 @@ func (f *fleet) testFailedRuns(t *testing.T) {
 	failing, other := f.application(t, "reports"), f.application(t, "shop")
 	failing.serve()
 	other.serve()
+	var failed []*app.Execution[int]
 	for range 10 {
 		run := must(failing.count.StartAfter(failing.ctx, indexed{}, append(failing.splits(1, ofShare(8)), failing.work.Input(fan{IsRejected: true}))))(t)
 		if s, _ := run.Wait(failing.ctx); s.Reason != protocol.EndFailedItems {
 			t.Fatalf("got %+v, want a run with a failed item", s)
 		}
-		defer func() { must(0, run.Cancel(failing.ctx))(t) }()
+		failed = append(failed, run)
 	}
 	other.wantResults(ofShare(8).Items, other.start(1, 1, ofShare(8))...)
+	for _, run := range failed {
+		must(0, run.Cancel(failing.ctx))(t)
+	}
 }
 
 func (f *fleet) testSignals(t *testing.T) {

@@ -37,7 +37,7 @@ func TestRequestLimit_KeepsSlotsOfRequestsWhoseCallersLeft(t *testing.T) {
 		if r := l.do(t.Context(), "other", answer); r.status != http.StatusOK {
 			t.Errorf("another address: got %+v, want its response", r)
 		}
-		time.Sleep(abandonTimeout)
+		<-time.After(abandonTimeout)
 		if r := l.do(t.Context(), "slow", answer); r.status != http.StatusOK {
 			t.Errorf("after %v: got %+v, want a response", abandonTimeout, r)
 		}

@@ -58,7 +58,7 @@ func (c checkTimer) Before(other checkTimer) bool { return c.at < other.at }
 
 func (c *checks) open(now *clock.Tick, loop shardenv.Loop) {
 	c.clock, c.loop = now, loop
-	c.ctx, c.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // it is opened once
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 }
 
 // touch makes the next tick check r.

@@ -62,7 +62,8 @@ func (p *parking) take(id string) *run {
 	if r == nil {
 		return nil
 	}
-	if delete(p.runs, id); len(p.runs) == 0 {
+	delete(p.runs, id)
+	if len(p.runs) == 0 {
 		p.runs = nil // a map never shrinks
 	}
 	return r
