@@ -72,7 +72,7 @@ func TestCapacity_HoldsOnThreeSecuredNodes(t *testing.T) {
 }
 
 func (f *fleet) testOrder(t *testing.T) {
-	const runs, items = 60, 20
+	const runs, items = 300, 20
 	w := f.application(t, "order")
 	step := app.NewResultStage[indexed, string](w.app, "step")
 	var mu sync.Mutex
