@@ -31,11 +31,11 @@ func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
 		"shares the queue":  func(a *app.App) { app.NewJob[Invoice](a.Queue("mail"), "remind", client.MaxRetries(6)) },
 		"queue shop.send: INVALID_ARGS: a shared queue has the name": func(a *app.App) { a.Queue("send") },
 		"job shop.mail: INVALID_ARGS: a shared queue has the name":   func(a *app.App) { a.Queue("mail"); app.NewJob[Invoice](a, "mail") },
-		"invalid max_retries":   func(a *app.App) { app.NewStage[Invoice](a, "parse", client.MaxRetries(0)) },
-		"retention applies":     func(a *app.App) { a.Queue("other", client.RetainForever()) },
-		"use a struct":          func(a *app.App) { app.NewStage[string](a, "parse") },
-		"the handler is nil":    func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(nil) },
-		"invalid concurrency 0": func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(ignore, app.Concurrency(0)) },
+		"invalid max_retries":      func(a *app.App) { app.NewStage[Invoice](a, "parse", client.MaxRetries(0)) },
+		"retention does not apply": func(a *app.App) { a.Queue("other", client.RetainForever()) },
+		"use a struct":             func(a *app.App) { app.NewStage[string](a, "parse") },
+		"the handler is nil":       func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(nil) },
+		"invalid concurrency 0":    func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(ignore, app.Concurrency(0)) },
 		"declare each observer once": func(a *app.App) {
 			app.NewTopic[Invoice](a, "paid").Observer("receipt")
 			app.NewTopic[Invoice](a, "refunded").Observer("receipt")
