@@ -34,7 +34,7 @@ func (o *ownedShard) open(ctx context.Context, index int) error {
 	options := o.host.ledger
 	leases := o.host.env.Leases
 	options.Name, options.Stream, options.Throttle = o.Name(), leases.Stream(o.Name()), leases.Throttle(o.Name())
-	options.SweepTrigger = leases.SweepTrigger(o.Name())
+	options.SweepTrigger, options.Preload = leases.SweepTrigger(o.Name()), leases.TakePreload(ctx, o.Name())
 	if err := o.Open(ctx, options); err != nil {
 		o.drain(ctx, &o.publishes, &o.requests)
 		return err

@@ -78,7 +78,7 @@ func (s *Service) wire(context.Context) error {
 	env.Limits.PerUser = natsauth.Required(s.conn)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, DefaultLedgers: o.DefaultShards, Instance: o.Instance,
-		Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, Memory: o.InMemory, Gate: s.gate,
+		Open: h.open, Preloaded: shard.Preloaded, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, Memory: o.InMemory, Gate: s.gate,
 		Logger: o.Logger, // the manager adds the service attribute itself
 	})
 	env.Brokers = brokerpool.New(brokerpool.Options{
@@ -239,5 +239,6 @@ func (s *Service) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.lifecycle.Add("successors", s.host.env.Leases.PrepareSuccessors)
 	return s.mesh.Flush(ctx)
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
 
 // DefaultTTL is how long an instance may miss heartbeats before other instances acquire its
@@ -68,6 +69,9 @@ type Options struct {
 	// Open opens a ledger. It is called in one goroutine per ledger, and again whenever the ledger
 	// closes unexpectedly.
 	Open func(ctx context.Context, name string) (Handle, error)
+	// Classifier is that of the ledgers' owners, or nil. Preloaded, if set, is called with each preload, to set its OwnerState.
+	Classifier ledger.Classifier
+	Preloaded  func(*ledger.Preload)
 	// Lease is how long an instance may miss heartbeats before other instances acquire its ledgers.
 	// All instances must use the same value. The default is DefaultTTL. Leases last longer while renewals are slow.
 	Lease time.Duration
@@ -110,18 +114,21 @@ type Manager struct {
 	stop    sync.Once
 	stopErr error
 
-	peers  *peerView
-	beacon beacon
-	pace   pace // used only by the goroutine that renews
+	peers     *peerView
+	beacon    beacon
+	preloader preloader
+	pace      pace // used only by the goroutine that renews
 
 	mu          sync.Mutex
 	runners     map[string]*runner
-	leaving     map[string]*runner // released locally but not yet in the lease table
-	held        map[string]bool    // ledgers assigned to this instance at the last renewal
-	orphans     []string           // readiness messages for ledgers without a live owner
-	others      int                // number of other live instances
-	lastRenewal time.Time          // start time of the last successful renewal
-	extension   time.Duration      // by which the lease from lastRenewal exceeds Options.Lease
+	leaving     map[string]*runner  // released locally but not yet in the lease table
+	held        map[string]bool     // ledgers assigned to this instance at the last renewal
+	table       table               // as of the last renewal
+	successors  map[string][]string // see PrepareSuccessors
+	orphans     []string            // readiness messages for ledgers without a live owner
+	others      int                 // number of other live instances
+	lastRenewal time.Time           // start time of the last successful renewal
+	extension   time.Duration       // by which the lease from lastRenewal exceeds Options.Lease
 }
 
 // NewManager returns a Manager that is idle until Start.
@@ -130,11 +137,13 @@ func NewManager(o Options) *Manager {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.Logger = o.Logger.With("service", o.Service)
 	peers := newPeerView(o.Instance, o.Lease)
-	return &Manager{
+	m := &Manager{
 		o: o, wake: make(chan struct{}, 1), pace: pace{base: o.Lease},
 		peers: peers, beacon: beacon{conn: o.Conn, subject: wire.SubjectLeases + o.Service + ".beacon", view: peers},
-		runners: map[string]*runner{}, leaving: map[string]*runner{},
+		runners: map[string]*runner{}, leaving: map[string]*runner{}, successors: map[string][]string{},
 	}
+	m.preloader = preloader{load: m.preload, preloads: map[string]*preload{}}
+	return m
 }
 
 // Start creates the streams and the lease bucket if needed, acquires this instance's share of the
@@ -162,6 +171,11 @@ func (m *Manager) Start(ctx context.Context) error {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
 	m.subs = append(m.subs, standbys)
+	preloads, err := m.o.Conn.Subscribe(m.preloadSubject(m.o.Instance), subjectguard.Requests(m.o.Logger, m.preloader.handle))
+	if err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
+	}
+	m.subs = append(m.subs, preloads)
 	if err := m.firstRenewal(ctx); err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
@@ -208,6 +222,7 @@ func (m *Manager) firstRenewal(ctx context.Context) error {
 		if err := m.streams.pollAll(attempt); err != nil {
 			return none, err
 		}
+		m.preloadShare(ctx, &t)
 		return none, m.renew(ctx)
 	})
 	return err
@@ -280,6 +295,8 @@ func (m *Manager) shutdown(ctx context.Context) error {
 	for _, sub := range m.subs {
 		_ = sub.Unsubscribe() // fails only if the connection is closed
 	}
+	m.preloader.stop()
+	defer m.preloader.tasks.Wait()
 	if m.cancel != nil {
 		m.cancel()
 		m.tasks.Wait()
@@ -297,6 +314,7 @@ func (m *Manager) shutdown(ctx context.Context) error {
 	}
 	m.mu.Lock()
 	m.held = nil
+	successors := maps.Clone(m.successors)
 	m.mu.Unlock()
 	if m.kv == nil {
 		return nil
@@ -306,7 +324,7 @@ func (m *Manager) shutdown(ctx context.Context) error {
 		_ = m.streams.pollAll(bounded) // on failure, the tails of the previous poll are recorded
 		cancel()
 	}
-	err := m.updateLeases(ctx, func(t *table) { t.leave(m.o.Instance) })
+	err := m.updateLeases(ctx, func(t *table) { t.handOver(m.o.Instance, successors) })
 	if err == nil {
 		m.notifyPeers()
 	}

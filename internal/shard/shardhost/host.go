@@ -193,6 +193,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	if err := errors.Join(h.addCommonEndpoints(), endpoints()); err != nil {
 		return err
 	}
+	h.stop.Add("successors", h.leases.PrepareSuccessors)
 	ctx, cancel := context.WithTimeout(ctx, roundTripTimeout)
 	defer cancel()
 	return h.Mesh.Flush(ctx) // ensure that the server has registered the subscriptions
@@ -247,14 +248,16 @@ func ledgerConnOptions(o mesh.ConnectOptions) mesh.ConnectOptions {
 }
 
 func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
+	classifier, _ := any(h.o.NewOwner()).(ledger.Classifier)
 	return lease.NewManager(lease.Options{
-		Conn: conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
+		Classifier: classifier,
+		Conn:       conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
 		AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Local: h.o.Local, Memory: h.o.InMemory, Gate: h.gate, Logger: h.o.Logger,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
 				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
 				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), SweepTrigger: h.leases.SweepTrigger(name),
-				AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
+				Preload: h.leases.TakePreload(ctx, name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err

@@ -1,10 +1,12 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
+	"maps"
 	"math"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
@@ -39,6 +41,8 @@ type LoadFunc func(entries []*ledger.Entry, got func(i int, _ *ledger.Entry, m *
 // Archive is the history of one shard. All methods except Read must be called on the goroutine of its ledger. They reflect
 // a change as soon as it is staged. The zero value is empty and disabled.
 type Archive struct {
+	catalog
+
 	Conn   *nats.Conn
 	Ledger *ledger.Ledger
 	Loop   Loop
@@ -51,9 +55,6 @@ type Archive struct {
 	ctx    context.Context //nolint:containedctx // the shard's lifetime
 	cancel context.CancelFunc
 
-	batches    map[uint32]*batch // by number; none is a tombstone
-	lastNumber uint32
-	index      index
 	usage      wire.Usage
 	sizes      map[string]map[uint32]int64 // see SizesOf; none is empty
 	nextExpiry int64                       // no batch expires before it
@@ -66,11 +67,15 @@ type Archive struct {
 	isDeleting bool
 }
 
+// catalog keeps the field of an Archive private.
+type catalog = Catalog
+
 // batch is the state of a descriptor.
 type batch struct {
 	Group
 
 	key   string
+	sum   uint64 // of the descriptor from which Catalog.update has read it
 	parts []part
 	usage wire.Usage // what Archive.charge has added for it
 
@@ -88,30 +93,16 @@ type bounds struct {
 	states                            uint8 // a bit for each
 }
 
-// Open indexes the descriptors in the ledger, and resumes the deletions of the previous owner.
-func (a *Archive) Open() {
-	a.stream, a.batches, a.nextExpiry = stream{a.Conn, layout.HistorySubject(a.Ledger.Name())}, make(map[uint32]*batch), math.MaxInt64
+// Open indexes the descriptors in the ledger, and resumes the deletions of the previous owner. It takes over earlier, which
+// is from an earlier state of the ledger, or nil.
+func (a *Archive) Open(earlier *Catalog) {
+	a.stream, a.nextExpiry = stream{a.Conn, layout.HistorySubject(a.Ledger.Name())}, math.MaxInt64
+	a.catalog = *cmp.Or(earlier, &Catalog{batches: make(map[uint32]*batch)})
 	a.sizes = make(map[string]map[uint32]int64)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
-	var all []descriptor
-	entries := 0
-	for key, value := range a.Ledger.AllMetadata() {
-		if !strings.HasPrefix(key, KeyPrefix) {
-			continue
-		}
-		if d, err := decodeDescriptor(value); err != nil {
-			a.Log.Error("failed to read history descriptor", "shard", a.Ledger.Name(), "key", key, "error", err)
-		} else {
-			all, entries = append(all, d), entries+d.table.len()
-		}
-	}
-	a.index.reserve(entries)
-	for i := range all {
-		b := a.newBatch(&all[i])
-		a.add(b, all[i].table)
-		if b.number == 0 {
-			a.tombstones = append(a.tombstones, b)
-		}
+	a.tombstones = a.update(a.Ledger.AllMetadata(), a.Log.With("shard", a.Ledger.Name()))
+	for _, b := range slices.AppendSeq(slices.Clone(a.tombstones), maps.Values(a.batches)) {
+		a.count(b)
 	}
 	a.deleteNext()
 }
@@ -128,34 +119,18 @@ func (a *Archive) Usage() wire.Usage { return a.usage }
 // Len returns the number of items, including expired ones whose batch has not expired.
 func (a *Archive) Len() int { return a.index.used }
 
-func (a *Archive) newBatch(d *descriptor) *batch {
-	a.newest = max(a.newest, d.parts[len(d.parts)-1].seq)
-	return &batch{Group: d.Group, key: d.key(), parts: d.parts}
-}
+func newBatch(d *descriptor) *batch { return &batch{Group: d.Group, key: d.key(), parts: d.parts} }
 
-// add indexes and charges b, whose entries are those of t. The index must have room for them.
-func (a *Archive) add(b *batch, t table) {
-	b.tableBytes, b.usage = len(t), wire.Usage{Memory: memoryPerBatch + int64(t.len())*memoryPerEntry}
-	for _, p := range b.parts {
-		b.usage.Storage += int64(p.size) + storagePerPart
-	}
+// count charges a batch that has been added to the catalog.
+func (a *Archive) count(b *batch) {
 	a.charge(b, 1)
-	if t.len() == 0 {
-		return
+	a.newest = max(a.newest, b.parts[len(b.parts)-1].seq)
+	if b.number != 0 {
+		a.nextExpiry = min(a.nextExpiry, b.lastExpiry)
 	}
-	a.lastNumber++
-	b.number, b.bounds = a.lastNumber, bounds{firstStart: math.MaxInt64, lastStart: math.MinInt64, firstEnd: math.MaxInt64}
-	for key, e := range t.rows() {
-		a.index.add(slot{hashOf(key), b.number})
-		b.firstStart, b.lastStart, b.lastExpiry = min(b.firstStart, e.Started), max(b.lastStart, e.Started), max(b.lastExpiry, e.Expires)
-		if b.states |= 1 << e.State; e.position != noValue {
-			b.firstEnd = min(b.firstEnd, e.Ended)
-		}
-	}
-	a.batches[b.number], a.nextExpiry = b, min(a.nextExpiry, b.lastExpiry)
 }
 
-// remove reverses add.
+// remove reverses add and count.
 func (a *Archive) remove(b *batch) {
 	for key := range a.tableOf(b).rows() {
 		a.index.remove(slot{hashOf(key), b.number})
@@ -200,6 +175,7 @@ func (a *Archive) put(b *batch, entries []Entry) {
 	_ = a.Ledger.PutOwnedMetadata(b.Owner, b.key, d.encode(), nil) // maxTableBytes is below the limit
 	a.index.reserve(len(entries))
 	a.add(b, d.table)
+	a.count(b)
 	b.staged = d.table
 	b.version++
 	version := b.version

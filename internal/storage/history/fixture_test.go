@@ -41,6 +41,7 @@ type fixture struct {
 	conn    *nats.Conn
 	now     *atomic.Int64
 	archive Archive
+	catalog *Catalog
 	running *ledger.Running[func()]
 	opened  chan struct{}
 	tasks   sync.WaitGroup
@@ -70,9 +71,17 @@ func (f *fixture) jetStream() jetstream.JetStream {
 // takeOver returns the next owner of the ledger. f keeps running until it tries to commit.
 func (f *fixture) takeOver() *fixture {
 	f.t.Helper()
+	return f.takeOverWith(nil)
+}
+
+func (f *fixture) takeOverWith(preload *ledger.Preload) *fixture {
+	f.t.Helper()
 	next := &fixture{t: f.t, conn: f.conn, now: f.now, opened: make(chan struct{})}
+	if preload != nil {
+		next.catalog = NewCatalog(preload.AllMetadata())
+	}
 	var err error
-	next.running, err = ledger.Open[func()](meshtest.Context(f.t), ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shardName}, next)
+	next.running, err = ledger.Open[func()](meshtest.Context(f.t), ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shardName, Preload: preload}, next)
 	must(f.t, err)
 	close(next.opened)
 	f.t.Cleanup(func() {
@@ -89,7 +98,7 @@ func (f *fixture) Opened(l *ledger.Ledger) {
 			f.Load(l, entries, got, done)
 		},
 	}
-	f.archive.Open()
+	f.archive.Open(f.catalog)
 }
 
 func (*fixture) Handle(events []func()) {

@@ -69,6 +69,19 @@ func (x *index) remove(s slot) {
 	x.used--
 }
 
+// removeFunc deletes the slots for which isRemoved returns true.
+func (x *index) removeFunc(isRemoved func(slot) bool) {
+	var removed []slot
+	for _, s := range x.slots {
+		if s.batch != 0 && isRemoved(s) {
+			removed = append(removed, s)
+		}
+	}
+	for _, s := range removed {
+		x.remove(s)
+	}
+}
+
 // batches iterates over the batches that have a key with the given hash.
 func (x *index) batches(hash uint32) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {

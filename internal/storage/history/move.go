@@ -102,11 +102,11 @@ func (a *Archive) write(m *Move) {
 // commit stages the descriptor of m's batch, and starts the next move.
 func (a *Archive) commit(m *Move, parts, orphans []part) {
 	for _, p := range orphans { // first, because the next owner does not look for orphans below the batch
-		a.put(a.newBatch(&descriptor{parts: []part{p}}), nil)
+		a.put(newBatch(&descriptor{parts: []part{p}}), nil)
 	}
 	a.Ledger.Atomically(commitBytes, func() {
 		released := slices.DeleteFunc(m.entries, func(e Entry) bool { return !m.values[e.position].isComplete() || !m.Release(e.position) })
-		a.put(a.newBatch(&descriptor{Group: m.Group, parts: parts}), released)
+		a.put(newBatch(&descriptor{Group: m.Group, parts: parts}), released)
 	})
 	a.moves, a.hasStream = slices.Delete(a.moves, 0, 1), true
 	if len(a.moves) > 0 {

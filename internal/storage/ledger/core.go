@@ -250,15 +250,7 @@ func (l *Ledger) Metadata(key string) []byte {
 
 // AllMetadata iterates over the metadata entries in no particular order. The caller must not modify the values, and
 // should copy those that it keeps.
-func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
-	return func(yield func(string, []byte) bool) {
-		for id := range l.metadata.entries.All() {
-			if key, value := l.metadata.entries.Content(id); !yield(string(key), value) {
-				return
-			}
-		}
-	}
-}
+func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] { return l.metadata.values() }
 
 // Meta returns the in-memory part of an entry's delivery state. It omits Reason, Error, Source and
 // LastFailure, which Load must read from the log. History may lack its events until the entry is loaded; see historyCache.

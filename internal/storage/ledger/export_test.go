@@ -15,3 +15,9 @@ func FrameAfter(previous []byte, level format.Level, kind Kind) ([]byte, error) 
 	h.level, h.first, h.count = level, h.next(), 1
 	return sealFrame(appendRecord(appendFrameHeader(nil, &h), &record{kind: kind, name: "name"})), err
 }
+
+// LowWatermarkSeq returns the oldest sequence that the ledger of a frame still needs.
+func LowWatermarkSeq(frame []byte) uint64 {
+	h, _, _ := decodeFrame(frame)
+	return h.lowWatermarkSeq
+}

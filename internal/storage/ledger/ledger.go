@@ -54,6 +54,8 @@ type Options struct {
 	Throttle *Throttle
 	// SweepTrigger, if set, is the Compactor.Trigger of the ledger's stream.
 	SweepTrigger *SweepTrigger
+	// Preload, if set, saves replaying the older part of the log. See lease.Manager.TakePreload.
+	Preload *Preload
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
 	AcceptLoss bool

@@ -79,6 +79,17 @@ func (t *metadataTable) all() iter.Seq[record] {
 	}
 }
 
+// values iterates over the keys and values, in no particular order.
+func (t *metadataTable) values() iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for id := range t.entries.All() {
+			if key, value := t.entries.Content(id); !yield(string(key), value) {
+				return
+			}
+		}
+	}
+}
+
 // storedIn returns the entries that pin a frame.
 func (t *metadataTable) storedIn(at *frame) (ids []packed.ID) {
 	i, _ := slices.BinarySearchFunc(t.writes, at.seq, func(w metadataWrite, seq uint64) int { return cmp.Compare(w.seq, seq) })

@@ -32,6 +32,7 @@ type recovery struct {
 	log        *slog.Logger
 	acceptLoss bool       // skip unreadable records
 	classifier Classifier // may be nil
+	preload    *Preload   // may be nil
 
 	mark        []byte // unique value that identifies this recovery's epoch record
 	state       *state
@@ -61,8 +62,11 @@ const gapConfirmations = 3
 // record, it leaves the log unchanged.
 func (t *recovery) run(ctx context.Context) error {
 	t.mark, t.gaps = []byte(nuid.Next()), map[gapError]int{}
-	for {
-		err := t.replay(ctx)
+	for isResumed := t.resume(ctx, t.preload); ; isResumed = false {
+		var err error
+		if !isResumed {
+			err = t.replay(ctx)
+		}
 		if err == nil {
 			err = t.acquire(ctx)
 		}

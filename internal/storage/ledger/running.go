@@ -53,7 +53,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 		reporter: o.Reporter,
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
-	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss}
+	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss, preload: o.Preload}
 	t.classifier, _ = owner.(Classifier)
 	if err := r.store.watchElections(); err != nil {
 		return nil, err

@@ -29,12 +29,14 @@ import (
 var manyRuns = flag.Int("runs", 1_000_000, "number of finished runs in the larger mesh")
 
 const (
-	fewRuns     = 10_000
-	concurrency = 256
-	samples     = 21
-	failovers   = 5
-	readResults = 50_000 // evenly spread over the larger mesh
-	route       = "shop.charge"
+	fewRuns       = 10_000
+	concurrency   = 256
+	samples       = 21
+	failovers     = 5
+	probes        = 32 // runs that are read during a failover; several are in the shards that move
+	probeInterval = 100 * time.Millisecond
+	readResults   = 50_000 // evenly spread over the larger mesh
+	route         = "shop.charge"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -132,16 +134,39 @@ func (s *shop) read() time.Duration {
 	return time.Since(began)
 }
 
-// failOver returns the time from the end of a router until all shards serve results again.
-func (s *shop) failOver(end func(*harness.Instance)) time.Duration {
-	router, began := s.Instance("router-1"), time.Now()
-	end(router)
-	s.each(concurrency, s.checkResult) // some of these runs are in each shard
-	took := time.Since(began)
-	router.Start()
-	s.AwaitReady()
-	s.awaitBalance()
-	return took
+// longestRead returns the longest time that reading a result takes during a change of the routers.
+func (s *shop) longestRead(change func()) time.Duration {
+	var readers errgroup.Group
+	var isDone atomic.Bool
+	longest := make([]time.Duration, probes)
+	for i := range probes {
+		readers.Go(func() error {
+			for isLast := false; !isLast; time.Sleep(probeInterval) {
+				isLast = isDone.Load()
+				began := time.Now()
+				if err := s.checkResult(i); err != nil {
+					return err
+				}
+				longest[i] = max(longest[i], time.Since(began))
+			}
+			return nil
+		})
+		time.Sleep(probeInterval / probes)
+	}
+	change()
+	isDone.Store(true)
+	check(s.b, readers.Wait())
+	return slices.Max(longest)
+}
+
+// restart ends a router and starts it again, and returns the longest read during each step.
+func (s *shop) restart(end func(*harness.Instance)) (leaving, joining time.Duration) {
+	router := s.Instance("router-1")
+	return s.longestRead(func() { end(router) }), s.longestRead(func() {
+		router.Start()
+		s.AwaitReady()
+		s.awaitBalance()
+	})
 }
 
 func (s *shop) awaitBalance() {
@@ -162,8 +187,18 @@ var rows = []struct {
 	}},
 	{"100 runs by id", samples, func(s *shop) time.Duration { return s.page(wire.ExecutionsRequest{After: "shop-8", Limit: 100}) }},
 	{"a random result", 10 * samples, (*shop).read},
-	{"failover after SIGTERM", failovers, func(s *shop) time.Duration { return s.failOver((*harness.Instance).End) }},
-	{"failover after SIGKILL", failovers, func(s *shop) time.Duration { return s.failOver((*harness.Instance).Kill) }},
+	{"failover after SIGTERM", failovers, func(s *shop) time.Duration {
+		leaving, _ := s.restart((*harness.Instance).End)
+		return leaving
+	}},
+	{"a second router joins", failovers, func(s *shop) time.Duration {
+		_, joining := s.restart((*harness.Instance).End)
+		return joining
+	}},
+	{"failover after SIGKILL", failovers, func(s *shop) time.Duration {
+		leaving, _ := s.restart((*harness.Instance).Kill)
+		return leaving
+	}},
 }
 
 // BenchmarkHistory measures two meshes in turn.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -64,6 +65,7 @@ type Handle struct {
 	opensDraining bool
 	env           *Env
 	shard         *shard
+	catalog       *history.Catalog // of the preload, until the shard has opened
 	running       *ledger.Running[event]
 	started       atomic.Bool                           // running is set
 	opened        chan struct{}                         // closed once running is set or opening has failed
@@ -86,6 +88,9 @@ func NewHandle(env *Env, name string, index int, draining bool) *Handle {
 // OutcomeSubject and HandleOutcome may be called.
 func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
 	defer close(o.opened)
+	if options.Preload != nil {
+		o.catalog, _ = options.Preload.OwnerState.(*history.Catalog)
+	}
 	o.running, err = ledger.Open[event](ctx, options, o.shard)
 	o.started.Store(err == nil)
 	return err

@@ -16,6 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 )
 
+// Preloaded indexes the history of a shard that this router expects to acquire.
+func Preloaded(p *ledger.Preload) { p.OwnerState = history.NewCatalog(p.AllMetadata()) }
+
 // openHistory must precede the opening of the executions and the results.
 func (sh *shard) openHistory() {
 	sh.history = history.Archive{
@@ -24,7 +27,8 @@ func (sh *shard) openHistory() {
 			sh.reader.Load(sh.ledger, entries, got, done)
 		},
 	}
-	sh.history.Open()
+	sh.history.Open(sh.handle.catalog)
+	sh.handle.catalog = nil
 }
 
 // tickHistory deletes expired history, and publishes the usage of the rest.
