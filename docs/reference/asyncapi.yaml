@@ -219,6 +219,13 @@ channels:
       worker: {$ref: "#/components/parameters/worker"}
     messages:
       warning: {contentType: text/plain, payload: {type: string}}
+  deadLetter:
+    address: wb.v1.worker.{worker}.dead-letter
+    description: A router describes a dead letter that no handler's error has caused, for the worker's log. Subscribing is optional, and the worker does not reply.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      notice: {contentType: application/json, payload: {$ref: "#/components/schemas/DeadLetterNotice"}}
   revalidate:
     address: wb.v1.revalidate.{shard}
     description: A worker checks whether deliveries are still assigned to it.
@@ -440,6 +447,10 @@ operations:
     action: receive
     channel: {$ref: "#/channels/warn"}
     messages: [{$ref: "#/channels/warn/messages/warning"}]
+  logDeadLetter:
+    action: receive
+    channel: {$ref: "#/channels/deadLetter"}
+    messages: [{$ref: "#/channels/deadLetter/messages/notice"}]
   cancelHandler:
     action: receive
     channel: {$ref: "#/channels/cancel"}
@@ -638,7 +649,9 @@ components:
         traceparent: {type: string}
         tracestate: {type: string}
         baggage: {type: string, maxLength: 8192}
-        x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
+        x-correlation-id: {type: string, description: "An execution adds that of its start or first message to each of its messages that has none."}
+        Waybill-Labels: {type: string, description: "At most 8 labels, of 256 bytes in total, as a URL query."}
+        Waybill-State: {type: string, enum: ["true"], description: "In a follow-up: its payload becomes the state value of the execution."}
         Waybill-Once-Key: {type: string, minLength: 1, maxLength: 256, description: "A route of an execution stores only the first message with this key."}
         Waybill-After: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: creates a join, which holds this message."}
         Waybill-Join: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: the join of which it is a member."}
@@ -840,6 +853,27 @@ components:
       properties:
         Waybill-Function: {type: string, description: The function's id.}
         Waybill-Receipt: {type: string, maxLength: 256, description: "A job id chosen by the producer."}
+        Waybill-On-End: {type: string, maxLength: 4096, description: "An EndJob as JSON, which reports the end of this job."}
+
+    DeadLetterNotice:
+      type: object
+      required: [message_id, queue, attempt, reason, error]
+      properties:
+        message_id: {type: string}
+        queue: {type: string}
+        function: {type: string}
+        attempt: {type: integer}
+        reason: {type: string, examples: [timeout, worker_lost, incompatible]}
+        error: {type: string}
+        labels: {type: object, maxProperties: 8, additionalProperties: {type: string}}
+
+    StageProgress:
+      type: object
+      required: [route, message_id, value]
+      properties:
+        route: {type: string}
+        message_id: {type: string}
+        value: {}
 
     RegisterReply:
       type: object
@@ -913,6 +947,7 @@ components:
         deadline_ms: {type: integer, minimum: 0, description: "The time from the start after which the execution is cancelled."}
         resumable_ms: {type: integer, minimum: 0, default: 604800000, description: "How long a redrive or a skip can resume the execution after each failure. At least 1000."}
         retention_ms: {type: integer, minimum: 0, default: 86400000, description: "How long the id, input and result are kept after the end."}
+        labels: {type: object, maxProperties: 8, additionalProperties: {type: string}}
         rerun_of: {type: string, description: "An execution whose stored request is used instead of the other fields."}
 
     StageMessage:
@@ -1000,19 +1035,21 @@ components:
 
     EndJob:
       type: object
-      description: A job that the mesh stores once for each outcome of an execution. Its payload is a RunEnd.
+      description: A job that the mesh stores once for each outcome of an execution or a job. Its payload is a RunEnd, with the field args.
       required: [queue, function]
       properties:
         queue: {type: string, description: "A named queue, which must be defined."}
         function: {type: string}
         namespace: {type: string, default: default}
         headers: {type: object, additionalProperties: {type: string}}
+        args: {description: "Any JSON value."}
 
     RunEnd:
       type: object
       required: [id, outcome, sequence]
       properties:
-        id: {type: string, description: "The id of the execution."}
+        id: {type: string, description: "The id of the execution, or the message id of the job."}
+        job: {type: string, description: "The function of the job that has ended."}
         outcome: {type: string, examples: [succeeded, failed, cancelled]}
         reason: {type: string, examples: [failed_items, quota, deadline, requested]}
         cause: {type: string, description: "Describes `reason` for people."}
@@ -1137,6 +1174,9 @@ components:
         rerun_of: {type: string}
         trace_id: {type: string}
         final_route: {type: string}
+        labels: {type: object, maxProperties: 8, additionalProperties: {type: string}}
+        state_value: {description: "The JSON value that the execution's handlers have last set."}
+        progress: {type: array, maxItems: 10, items: {$ref: "#/components/schemas/StageProgress"}}
         input: {type: array, items: {$ref: "#/components/schemas/StageMessage"}}
         final: {$ref: "#/components/schemas/StageMessage"}
         result: {type: string, contentEncoding: base64}

@@ -21,6 +21,8 @@ type DLQSelector struct {
 	Error string `json:"error,omitempty"`
 	// Search selects dead letters whose payload, or one of whose header values, contains this text.
 	Search string `json:"search,omitempty"`
+	// Labels selects dead letters that have all of these labels.
+	Labels protocol.Labels `json:"labels,omitempty"`
 	// Task selects the dead letters that the task with this ID has redriven and that have failed again.
 	Task string `json:"task,omitempty"`
 	// Since (inclusive) and Until (exclusive) limit the time of the last failure. If either is set,

@@ -23,6 +23,8 @@ type ExecutionsRequest struct {
 	Applications Applications `json:"applications,omitempty"`
 	// Prefix selects the executions whose ids start with it.
 	Prefix string `json:"prefix,omitempty"`
+	// Labels selects the executions that have all of these labels.
+	Labels protocol.Labels `json:"labels,omitempty"`
 }
 
 // SortKey returns the position of an execution in the listing that q requests.
@@ -239,6 +241,11 @@ type ExecutionRecord struct {
 	RetentionMs int64 `json:"retention_ms,omitempty"`
 	// Timings holds the durations of the acknowledged attempts, by route.
 	Timings map[string]*RouteTiming `json:"timings,omitempty"`
+	// Labels, in the form of protocol.Labels.String, and Correlation are added to the execution's messages.
+	Labels      string `json:"labels,omitempty"`
+	Correlation string `json:"correlation,omitempty"`
+	// StateValue is that of protocol.ExecutionStatus. It is base64, because JSON's escapes could enlarge it sixfold.
+	StateValue []byte `json:"state_value,omitempty"`
 	// These fields are those of protocol.ExecutionStatus.
 	FinalRoute string             `json:"final_route,omitempty"`
 	Deadline   int64              `json:"deadline,omitempty"`

@@ -40,7 +40,7 @@ func Delivery(ctx context.Context) *client.Delivery {
 }
 
 // Logger returns App.Logger with the fields of the handler whose context is ctx: stage or job, message_id, attempt and,
-// if there is one, execution and trace_id. It returns slog.Default() for any other context.
+// where they apply, execution, trace_id and label.NAME. It returns slog.Default() for any other context.
 func Logger(ctx context.Context) *slog.Logger {
 	switch at, ok := ctx.Value(attemptKey{}).(*attempt); {
 	case !ok, at.recording != nil:

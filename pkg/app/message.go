@@ -20,6 +20,7 @@ type outgoing struct {
 	args   any // before encoding
 	data   []byte
 	opts   []client.PublishOption
+	onEnd  *target         // nil unless opts name an on_end job
 	object *blobref.Object // nil unless data is a reference
 }
 
@@ -41,6 +42,10 @@ func encode[A any](t *target, as role, args A, opts []client.PublishOption) (*ou
 	if options.OnceField != "" && as != roleItem {
 		return nil, protocol.Errorf(protocol.CodeUnsupported, "%v cannot wait for other messages, because it has a OnceField: use a stage without one", t)
 	}
+	opts, onEnd, err := checkOnEnd(t, opts)
+	if err != nil {
+		return nil, err
+	}
 	data, err := marshal(args)
 	if err == nil && data[0] != '{' {
 		err = errors.New("their marshaling method does not return a JSON object")
@@ -58,7 +63,7 @@ func encode[A any](t *target, as role, args A, opts []client.PublishOption) (*ou
 	if as == roleFinal {
 		limit = blobref.MaxInlineFinal
 	}
-	return (&outgoing{target: t, args: args, data: data, opts: opts}).offload(limit), nil
+	return (&outgoing{target: t, args: args, data: data, opts: opts, onEnd: onEnd}).offload(limit), nil
 }
 
 // offload returns m, or a copy with a reference if the arguments exceed limit bytes.
@@ -73,7 +78,7 @@ func (m *outgoing) offload(limit int) *outgoing {
 	}
 	options := t.app.catalog.options(t.queue)
 	data := object.ReferenceWithCopies(options.OnceField, options.GroupField, options.PriorityField)
-	return &outgoing{target: t, args: m.args, data: data, opts: m.opts, object: object}
+	return &outgoing{target: t, args: m.args, data: data, opts: m.opts, onEnd: m.onEnd, object: object}
 }
 
 // prepare encodes a message that is sent immediately, and stores its blob.

@@ -7,23 +7,28 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// withQueue calls send, which stores a message for t. It creates the queue of a job if no worker has done so.
-func withQueue[T any](ctx context.Context, t *target, send func(*client.Client) (T, error)) (reply T, _ error) {
-	c, err := t.app.Client(ctx)
+// withQueues calls send, which stores messages for the targets. All but the first may be nil. It creates the queues of jobs if
+// no worker has done so.
+func withQueues[T any](ctx context.Context, send func(*client.Client) (T, error), targets ...*target) (reply T, _ error) {
+	c, err := targets[0].app.Client(ctx)
 	if err != nil {
 		return reply, err
 	}
-	if reply, err = send(c); t.kind != kindJob || protocol.CodeOf(err) != protocol.CodeNotFound {
+	if reply, err = send(c); targets[0].kind != kindJob || protocol.CodeOf(err) != protocol.CodeNotFound {
 		return reply, err
 	}
-	switch err := c.EnsureQueue(ctx, t.app.name, t.queue, client.Options(t.app.catalog.options(t.queue))); {
-	case protocol.CodeOf(err) == protocol.CodeTimeout: // that code would mean that the message may have been stored
-		return reply, protocol.Errorf(protocol.CodeUnavailable, "the message was not stored, because the mesh did not confirm the queue %s (check `waybill cluster status`)", t.queue)
-	case err != nil:
-		return reply, err
-	default:
-		return send(c)
+	for _, t := range targets {
+		if t == nil {
+			continue
+		}
+		switch err := c.EnsureQueue(ctx, t.app.name, t.queue, client.Options(t.app.catalog.options(t.queue))); {
+		case protocol.CodeOf(err) == protocol.CodeTimeout: // that code would mean that the message may have been stored
+			return reply, protocol.Errorf(protocol.CodeUnavailable, "the message was not stored, because the mesh did not confirm the queue %s (check `waybill cluster status`)", t.queue)
+		case err != nil:
+			return reply, err
+		}
 	}
+	return send(c)
 }
 
 func enqueue[R, A any](ctx context.Context, t *target, execution string, args A, opts []client.PublishOption) (*Handle[R], error) {
@@ -35,9 +40,9 @@ func enqueue[R, A any](ctx context.Context, t *target, execution string, args A,
 		r.add(&r.Enqueued, m.describe(execution))
 		return &Handle[R]{target: t}, nil
 	}
-	receipt, err := withQueue(ctx, t, func(c *client.Client) (*client.Receipt, error) {
+	receipt, err := withQueues(ctx, func(c *client.Client) (*client.Receipt, error) {
 		return c.Publish(ctx, t.destination(execution), m.data, m.opts...)
-	})
+	}, t, m.onEnd)
 	if err != nil {
 		return nil, t.app.withSizeRemedy(err)
 	}

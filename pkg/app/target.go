@@ -30,9 +30,10 @@ type Validator interface {
 type target struct {
 	app     *App
 	kind    string
-	name    string   // starts with the application's name, unless it is the id of a Function
-	queue   string   // the name of a named queue, or */ROUTE
-	handler *handler // nil if another program handles the messages; guarded by the catalog
+	name    string    // starts with the application's name, unless it is the id of a Function
+	queue   string    // the name of a named queue, or */ROUTE
+	onEnd   EndOption // the default of a job, or nil
+	handler *handler  // nil if another program handles the messages; guarded by the catalog
 
 	topic        string // of a subscriber
 	subscription []client.WorkOption
@@ -64,8 +65,18 @@ func (t *target) destination(execution string) client.Destination {
 	return client.Queue(execution, t.name)
 }
 
+// selfDecoder is a *Ended.
+type selfDecoder interface {
+	decode(t *target, data []byte) error
+}
+
 // decodeArgs returns an error that rejects a malformed payload, and hands back any other that does not fit A.
 func decodeArgs[A any](t *target, data []byte) (A, error) {
+	if _, isEnded := any((*A)(nil)).(selfDecoder); isEnded {
+		ended := new(A)
+		err := any(ended).(selfDecoder).decode(t, data) //nolint:errcheck,forcetypeassert // it was just checked
+		return *ended, err
+	}
 	_, isRunEnd := any((*A)(nil)).(*RunEnd) // a newer mesh may add fields to it
 	if isRunEnd || t.kind != kindJob && t.kind != kindStage {
 		return decodeShared[A](t, data)

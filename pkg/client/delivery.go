@@ -114,13 +114,13 @@ func (d *Delivery) start() {
 // Header returns the value of a message header, or "" if it is absent. Names are case-sensitive.
 func (d *Delivery) Header(name string) string { return d.header.Get(name) }
 
-// Headers returns a copy of the headers set by the publisher. The group, priority and expiry are
+// Headers returns a copy of the headers set by the publisher. The group, priority, expiry and labels are
 // excluded, so that a message published with these headers does not inherit them. If the mesh traces
 // the delivery, traceparent names its span.
 func (d *Delivery) Headers() map[string]string {
 	headers := make(map[string]string, len(d.header))
 	for name, values := range d.header {
-		if len(values) > 0 && !protocol.ReservedHeader(name) && name != protocol.HeaderGroup && name != protocol.HeaderPriority && name != protocol.HeaderExpiresAt {
+		if len(values) > 0 && !protocol.ReservedHeader(name) && name != protocol.HeaderGroup && name != protocol.HeaderPriority && name != protocol.HeaderExpiresAt && name != protocol.HeaderLabels {
 			headers[name] = values[0]
 		}
 	}

@@ -2,7 +2,10 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"strings"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -19,8 +22,8 @@ type Ending struct {
 	// succeeded or were skipped, and reads their results with Delivery.Results. Its result is that of the execution.
 	Final *Message
 	// OnEnd is a message to a Job, whose named queue must be defined. The mesh stores it each time the execution succeeds,
-	// fails or is cancelled, and holds it until the execution's handlers have returned, timed out or been lost. Its Data
-	// must be empty, because its payload is a RunEnd.
+	// fails or is cancelled, and holds it until the execution's handlers have returned, timed out or been lost. Its payload
+	// is a RunEnd. Its Data must be empty or JSON, which arrives in the payload's field args.
 	OnEnd *Message
 }
 
@@ -45,12 +48,37 @@ func (m *Message) encodeEndJob(ctx context.Context) (*protocol.EndJob, error) {
 		return nil, err
 	case m.To.function == "":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid destination of OnEnd: use a client.Job")
-	case len(m.Data) > 0:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the OnEnd job cannot have data, because its payload is a RunEnd: use a header")
+	case len(m.Data) > 0 && !json.Valid(m.Data):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the data of the OnEnd job is not valid JSON: send one JSON value, or no data")
 	case m.JobReceipt != "":
 		return nil, protocol.Errorf(protocol.CodeUnsupported, "the OnEnd job cannot have a JobReceipt: use a header")
 	}
 	delete(msg.Header, protocol.HeaderFunction)
 	queue := strings.TrimPrefix(m.To.shardKey, scope.JobsPrefix)
-	return &protocol.EndJob{Queue: queue, Namespace: m.To.namespace, Function: m.To.function, Headers: firstValues(msg.Header)}, nil
+	return &protocol.EndJob{Queue: queue, Namespace: m.To.namespace, Function: m.To.function, Headers: firstValues(msg.Header), Args: m.Data}, nil
+}
+
+// OnEnd sets Message.OnEnd.
+func OnEnd(job Message) PublishOption { return publishOption(func(m *Message) { m.OnEnd = &job }) }
+
+func (m *Message) setOnEndHeader(msg *nats.Msg) error {
+	switch {
+	case m.OnEnd == nil:
+		return nil
+	case m.To.function == "" || m.OnEnd.OnEnd != nil:
+		return protocol.Errorf(protocol.CodeUnsupported, "only a job that is not an OnEnd job itself can have OnEnd: for an execution, set it in the start or the close")
+	}
+	job, err := m.OnEnd.encodeEndJob(context.Background()) // the mesh adds the trace of m
+	if err != nil {
+		return err
+	}
+	var value strings.Builder
+	encoder := json.NewEncoder(&value)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(job); err != nil {
+		return protocol.AsError(err)
+	}
+	setHeader(msg, protocol.HeaderOnEnd, strings.TrimSpace(value.String()))
+	_, err = protocol.ParseOnEnd(msg.Header.Get(protocol.HeaderOnEnd))
+	return err
 }

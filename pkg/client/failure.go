@@ -7,8 +7,12 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -98,8 +102,9 @@ func truncate(s string, n int) string {
 	return strings.ToValidUTF8(s[:min(len(s), n)], "")
 }
 
-// logFailure logs a failed attempt or a rejection as a warning, and any other unacknowledged delivery for debugging.
-func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
+// logFailure logs a dead letter as an error with err, any other failed attempt as a warning, and any other unacknowledged
+// delivery for debugging.
+func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement, err error) {
 	if end.outcome == protocol.Incompatible {
 		w.c.failureLog.WarnContext(ctx, "cannot decode message; handing it back for another worker",
 			append(d.LogFields(ctx), w.sourceKey(), w.source(), "error", end.text)...)
@@ -112,9 +117,30 @@ func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
 		return
 	}
 	text, stack, hasStack := strings.Cut(end.text, clientwire.StackSeparator)
-	attributes := append(d.LogFields(ctx), w.sourceKey(), w.source(), "outcome", end.outcome, "error", text)
+	attributes := append(d.LogFields(ctx), w.sourceKey(), w.source(), "outcome", end.outcome)
 	if hasStack {
 		attributes = append(attributes, "stack", stack)
 	}
-	w.c.failureLog.WarnContext(ctx, "handler failed", attributes...)
+	// The mesh sends the notice of a timeout.
+	isLast := end.outcome == protocol.Rejected || d.MaxRetries > 0 && d.Attempt >= d.MaxRetries
+	if isLast && !d.isOverdue(time.Now()) && !d.assignment.ended.Load() {
+		w.c.log.ErrorContext(ctx, deadLetterRecord, append(attributes, "error", err)...)
+		return
+	}
+	w.c.failureLog.WarnContext(ctx, "handler failed", append(attributes, "error", text)...)
+}
+
+// deadLetterRecord is the message of the log record of each dead letter.
+const deadLetterRecord = "message is dead-lettered"
+
+func (p *session) onDeadLetter(_ *nats.Msg, n clientwire.DeadLetterNotice) {
+	text, stack, hasStack := strings.Cut(n.Error, clientwire.StackSeparator)
+	attributes := []any{"message_id", n.MessageID, "attempt", n.Attempt, "job", n.Function}
+	if execution, route, err := scope.ParseScoped(n.Queue); err == nil && n.Function == "" {
+		attributes = append(attributes[:4], "execution", execution, "stage", route)
+	}
+	if hasStack {
+		attributes = append(attributes, "stack", stack)
+	}
+	p.c.log.Error(deadLetterRecord, append(appendLabelFields(attributes, n.Labels), "outcome", n.Reason, "error", errors.New(text))...)
 }

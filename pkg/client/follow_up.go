@@ -82,6 +82,12 @@ func (d *Delivery) emit(joins membership, route string, data []byte, opts []Publ
 	if err != nil {
 		return err
 	}
+	if labels := d.header[protocol.HeaderLabels]; labels != nil && f.Headers[protocol.HeaderLabels] == nil { // the mesh would add them, so they count toward the limit
+		if f.Headers == nil {
+			f.Headers = make(map[string][]string, 1)
+		}
+		f.Headers[protocol.HeaderLabels] = labels
+	}
 	if err = d.emitted.add(&f, joins, d.Execution, d.followUpLimit()); errors.Is(err, errLate) {
 		return d.publishLate(route, m, joins)
 	}
@@ -147,6 +153,7 @@ type followUpBuffer struct {
 	frame    []byte            // the follow-ups before the first join
 	pending  []pendingFollowUp // all later ones
 	size     int               // the sum of frame.FollowUp.Size
+	state    *frame.FollowUp   // see Delivery.SetState
 	isSealed bool
 	// isAcknowledged means that the follow-ups were sent, so that further ones are late.
 	isAcknowledged bool
@@ -246,6 +253,9 @@ func (b *followUpBuffer) encodeLocked() []byte {
 		}
 		p.joins.setHeaders(&p.followUp)
 		encoded = frame.AppendFollowUp(encoded, &p.followUp)
+	}
+	if b.state != nil {
+		encoded = frame.AppendFollowUp(encoded, b.state)
 	}
 	return encoded
 }

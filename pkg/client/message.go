@@ -84,6 +84,13 @@ type Message struct {
 	// JobReceipt is a caller-defined identifier that is delivered with a job, at most
 	// protocol.MaxReceipt bytes.
 	JobReceipt string
+	// Labels select the message among dead letters, and appear in its log records and spans. Those of an execution's
+	// first message become the labels of the execution. See protocol.Labels for the limits.
+	Labels map[string]string
+	// OnEnd, which only a job can have, is a message to a Job of the same application. The mesh stores it when this job
+	// succeeds, becomes a dead letter, expires or is cancelled. See Ending.OnEnd for its payload. It is limited to
+	// protocol.MaxOnEndBytes.
+	OnEnd *Message
 
 	needsUniqueKey bool   // the UniqueKey option was used, so an empty key is an error
 	onceKey        string // the value of clientwire.HeaderOnceKey
@@ -186,7 +193,7 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	if err := m.setJobHeaders(msg); err != nil {
 		return nil, err
 	}
-	if err := m.setUniqueHeaders(msg); err != nil {
+	if err := cmp.Or(m.setUniqueHeaders(msg), m.setLabelHeader(msg), m.setOnEndHeader(msg)); err != nil {
 		return nil, err
 	}
 	if err := m.setScheduleHeaders(msg); err != nil {

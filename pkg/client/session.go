@@ -289,12 +289,13 @@ func (p *session) start() error {
 	p.inbox, p.outbox = p.c.nc.NewInbox(), newOutbox(p.c.nc)
 	p.revalidator = newRevalidator(p)
 	for subject, handler := range map[string]nats.MsgHandler{
-		p.inbox:                            p.onKeepaliveReply,
-		p.subject(clientwire.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
-		p.subject(clientwire.VerbInFlight): decodeRequests(p.c.log, p.onInFlightRequest),
-		p.subject(clientwire.VerbCancel):   decodeRequests(p.c.log, p.onCancelSignal),
-		p.subject(clientwire.VerbResend):   decodeRequests(p.c.log, p.onResendRequest),
-		p.subject(clientwire.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
+		p.inbox:                              p.onKeepaliveReply,
+		p.subject(clientwire.VerbProbe):      func(m *nats.Msg) { p.respond(m, nil) },
+		p.subject(clientwire.VerbInFlight):   decodeRequests(p.c.log, p.onInFlightRequest),
+		p.subject(clientwire.VerbCancel):     decodeRequests(p.c.log, p.onCancelSignal),
+		p.subject(clientwire.VerbResend):     decodeRequests(p.c.log, p.onResendRequest),
+		p.subject(clientwire.VerbDeadLetter): decodeRequests(p.c.log, p.onDeadLetter),
+		p.subject(clientwire.VerbWarn):       func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)

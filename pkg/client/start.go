@@ -29,6 +29,8 @@ type Start struct {
 	// Retention is how long the id, input and result are kept after the end, from one second to one year. The
 	// default is 24 hours.
 	Retention time.Duration
+	// Labels are added to each message of the execution, and select it in listings. See protocol.Labels for the limits.
+	Labels map[string]string
 	// MinimalStatus lets StartExecution return only the Execution, State and StartedAt of the status, which is faster.
 	MinimalStatus bool
 }
@@ -56,11 +58,12 @@ func (s *Start) encode(ctx context.Context, execution string) (*clientwire.Execu
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline %v, retention %v or resumable time %v: none may be negative", s.Deadline, s.Retention, s.Resumable)
 	}
 	ending, err := Ending{Final: s.Final, OnEnd: s.OnEnd}.encode(ctx, execution)
-	if err != nil {
+	if err = cmp.Or(err, protocol.Labels(s.Labels).Check()); err != nil {
 		return nil, err
 	}
 	q := &clientwire.ExecutionStartRequest{
 		Ending: ending, DeadlineMs: ceilMilliseconds(s.Deadline), RetentionMs: ceilMilliseconds(s.Retention), ResumableMs: ceilMilliseconds(s.Resumable),
+		Labels: s.Labels,
 	}
 	size := 0
 	for i := range s.Input {

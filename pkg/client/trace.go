@@ -124,7 +124,7 @@ func (w *Worker) traceHandler(parent *handlerParent, d *Delivery) (context.Conte
 	if w.spec.AllExecutions {
 		destination = w.c.spanDestination(Queue(d.Execution, d.Route))
 	}
-	m := tracing.Message{ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation)}
+	m := tracing.Message{ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation), Labels: d.Header(protocol.HeaderLabels)}
 	if d.startsTrace {
 		return w.c.tracer.ProcessInNewTrace(ctx, destination, m)
 	}
@@ -159,7 +159,8 @@ func (w *Worker) deliveryLogger(ctx context.Context, d *Delivery) *slog.Logger {
 }
 
 // LogFields returns the keys and values that identify the delivery in a log record, as slog.With takes them: message_id,
-// attempt and, where they apply, execution, an application's stage or job, and the trace_id and span_id of ctx.
+// attempt and, where they apply, execution, an application's stage or job, the trace_id and span_id of ctx, and label.NAME for
+// each label.
 func (d *Delivery) LogFields(ctx context.Context) []any {
 	all := []any{"message_id", d.ID, "attempt", d.Attempt}
 	if d.Execution != "" {
@@ -175,5 +176,5 @@ func (d *Delivery) LogFields(ctx context.Context) []any {
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.IsUnsampled(ctx) {
 		all = append(all, "trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
 	}
-	return all
+	return appendLabelFields(all, d.Labels())
 }

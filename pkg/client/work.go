@@ -245,7 +245,7 @@ func (w *Worker) run(d *Delivery) {
 		end = requeued(errorText(err.Error()))
 	}
 	if end.outcome != protocol.Acknowledged {
-		w.logFailure(ctx, d, end)
+		w.logFailure(ctx, d, end, err)
 	}
 }
 

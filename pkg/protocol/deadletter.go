@@ -21,6 +21,7 @@ type DeadLetter struct {
 	SizeBytes    int       `json:"size_bytes"`
 	Group        string    `json:"group,omitempty"`
 	Priority     uint8     `json:"priority,omitempty"`
+	Labels       Labels    `json:"labels,omitempty"`
 	// UniqueKey is the key that the message takes again when it is redriven.
 	UniqueKey string              `json:"unique_key,omitempty"`
 	Headers   map[string][]string `json:"headers,omitempty"`

@@ -1,6 +1,11 @@
 package protocol
 
-import "time"
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"time"
+)
 
 // ExecutionState is the lifecycle state of an execution: one run of a pipeline, with its own queues.
 type ExecutionState string
@@ -36,19 +41,62 @@ const (
 	EndRequested   EndReason = "requested"    // a client cancelled it
 )
 
-// RunEnd is the JSON payload of an execution's on_end job, which the mesh stores each time the execution reaches an
-// outcome. A failed execution that is resumed reaches another one. Clients must accept unknown fields.
+// The further reasons for which a job is cancelled. The reason of a failed job is the Reason of its dead letter.
+const (
+	EndExpired  EndReason = "expired"  // it had not started by its expiry
+	EndReplaced EndReason = "replaced" // a newer job took its unique key
+)
+
+// RunEnd is the JSON payload of an on_end job, which the mesh stores each time an execution or a job reaches an
+// outcome. One that has failed reaches another after a redrive. Clients must accept unknown fields.
 type RunEnd struct {
-	ID      string         `json:"id"`      // of the execution
+	ID string `json:"id"` // of the execution, or the message id of the job
+	// Job is the function of the job that has ended. It is empty for an execution.
+	Job     string         `json:"job,omitempty"`
 	Outcome ExecutionState `json:"outcome"` // succeeded, failed or cancelled
-	// Reason and Cause are those of ExecutionStatus. They are empty for a success.
+	// Reason and Cause are those of ExecutionStatus, or the reason and the error of a job. They are empty for a success.
 	Reason EndReason `json:"reason,omitempty"`
 	Cause  string    `json:"cause,omitempty"`
-	// Sequence is 1 for the execution's first outcome, 2 for the second, and so on. Jobs can run in any order, so a
+	// Sequence is 1 for the first outcome, 2 for the second, and so on. Jobs can run in any order, so a
 	// handler should ignore a number below the highest that it has recorded.
 	Sequence int64 `json:"sequence"`
 	// UntakenSignals is the number of signals that no wait has taken or read. ExecutionStatus has their names.
 	UntakenSignals int64 `json:"untaken_signals,omitempty"`
+}
+
+// EndReport is the whole payload of an on_end job.
+type EndReport struct {
+	RunEnd
+	// Args is EndJob.Args.
+	Args json.RawMessage `json:"args,omitempty"`
+}
+
+// Encode returns r as JSON, without escapes that would enlarge Args.
+func (r *EndReport) Encode() []byte {
+	var b bytes.Buffer
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(r) //nolint:errchkjson // Args comes from a valid JSON document
+	return bytes.TrimSpace(b.Bytes())
+}
+
+// HeaderOnEnd holds an EndJob as JSON, in the publish of a job. That job must be in the same application and namespace.
+const HeaderOnEnd = "Waybill-On-End"
+
+// MaxOnEndBytes limits the value of HeaderOnEnd.
+const MaxOnEndBytes = 4 << 10
+
+// ParseOnEnd parses a value of HeaderOnEnd. It returns LIMIT_EXCEEDED or INVALID_ARGS.
+func ParseOnEnd(text string) (*EndJob, error) {
+	if len(text) > MaxOnEndBytes {
+		return nil, Errorf(CodeLimitExceeded, "the on_end job in the header %s has %d bytes, and exceeds the limit of %d: pass a reference as its argument", HeaderOnEnd, len(text), MaxOnEndBytes)
+	}
+	job, decoder := new(EndJob), json.NewDecoder(strings.NewReader(text))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(job); err != nil || !json.Valid([]byte(text)) || job.Queue == "" || job.Function == "" {
+		return nil, Errorf(CodeInvalidArgs, `invalid %s %.100q: send a JSON object with queue, function and optional args, such as {"queue":"shop.ended","function":"shop.ended"}`, HeaderOnEnd, text)
+	}
+	return job, nil
 }
 
 // EndJob names the job that receives a RunEnd.
@@ -58,7 +106,22 @@ type EndJob struct {
 	Namespace string `json:"namespace,omitempty"` // of Function; the default is DefaultNamespace
 	// Headers are those of a publish. A delay, an expiry, a deduplication id and a unique key are refused.
 	Headers map[string]string `json:"headers,omitempty"`
+	// Args is any JSON value, which the job receives as EndReport.Args. A queue can group by a field of it.
+	Args json.RawMessage `json:"args,omitempty"`
 }
+
+// StageProgress is the latest progress that a running handler of an execution has reported.
+type StageProgress struct {
+	Route     string          `json:"route"`
+	MessageID string          `json:"message_id"`
+	Value     json.RawMessage `json:"value"`
+}
+
+// MaxStatusProgress is the maximum length of ExecutionStatus.Progress.
+const MaxStatusProgress = 10
+
+// MaxStateBytes limits ExecutionStatus.StateValue.
+const MaxStateBytes = 1 << 10
 
 // WaitReason is what an execution waits for. Clients must accept unknown values.
 type WaitReason string
@@ -93,6 +156,13 @@ type ExecutionStatus struct {
 	State     ExecutionState `json:"state" audit:"state"`
 	// Application owns the execution. It is the text before the first dot of the execution's first route, or empty.
 	Application string `json:"application,omitempty"`
+	// Labels are those of the start request, or else of the first message.
+	Labels Labels `json:"labels,omitempty"`
+	// StateValue is the JSON value that the execution's handlers have last set. It is committed with the acknowledgment of
+	// the handler that has set it. Listings omit it.
+	StateValue json.RawMessage `json:"state_value,omitempty"`
+	// Progress describes up to MaxStatusProgress running handlers that have reported progress, oldest first. Listings omit it.
+	Progress []StageProgress `json:"progress,omitempty"`
 	// Finished reports that there is nothing to wait for: the execution has ended, or it is open and had no
 	// messages other than dead letters at one instant during the request. Counts of zero do not imply it.
 	Finished bool `json:"finished"`
@@ -149,7 +219,7 @@ type ExecutionStatus struct {
 	Routes []RouteStatus `json:"routes,omitempty"`
 	// Joins describes up to MaxStatusItems waiting joins, first those with failed items. Listings omit it.
 	Joins []JoinStatus `json:"joins,omitempty"`
-	// Signals describes up to MaxStatusItems messages that wait for a signal. Listings omit it.
+	// Signals describes up to MaxStatusItems messages that wait for a signal, or three in a listing.
 	Signals []AwaitedSignal `json:"signals,omitempty"`
 	// UntakenSignals counts the signals that no wait has taken or read. A summary keeps the counts.
 	UntakenSignals SignalCounts `json:"untaken_signals,omitempty"`

@@ -99,8 +99,11 @@ var reservedPrefix = []string{"nats-", "waybill-", "amq_", "amq-", "_amq_", "_am
 
 // ReservedHeader reports whether publishers are forbidden to set the header. The comparison ignores
 // case. HeaderDedup, HeaderDeliverAt, HeaderDelayMs, HeaderTTL, HeaderExpiresAt,
-// HeaderGroup and HeaderPriority are not reserved.
+// HeaderGroup and HeaderPriority are not reserved. Nor are HeaderLabels and HeaderOnEnd, in that spelling.
 func ReservedHeader(name string) bool {
+	if name == HeaderLabels || name == HeaderOnEnd {
+		return false
+	}
 	lower := strings.ToLower(name)
 	switch lower {
 	case "nats-msg-id", "waybill-deliver-at", "waybill-delay-ms", "waybill-group", "waybill-priority":

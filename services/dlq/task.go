@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
@@ -24,6 +25,11 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 	return func(ctx context.Context, q wire.TaskStartRequest) (wire.Task, error) {
 		if err := checkTaskStart(kind, &q); err != nil {
 			return wire.Task{}, err
+		}
+		if len(q.Selector.Labels) > 0 { // an older instance would continue the task without that condition
+			if err := k.s.host.Require(format.Labels); err != nil {
+				return wire.Task{}, err
+			}
 		}
 		r := task.Record{Task: wire.Task{Kind: kind, Selector: q.Selector, Limit: q.Limit, Rate: q.Rate, Actor: q.Actor}}
 		if kind == wire.TaskRedrive {

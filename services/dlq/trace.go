@@ -19,7 +19,7 @@ func (d *dlqShard) traceDeadLetter(m *message.Message, meta *message.Meta) {
 		return
 	}
 	d.tracer.RecordDeadLetter(meta.Spans, tracing.NewDestination(meta.Queue),
-		tracing.Message{ID: m.ID.String(), Size: len(m.Body), Attempt: meta.Attempt, Generation: meta.Generation},
+		tracing.Message{ID: m.ID.String(), Size: len(m.Body), Attempt: meta.Attempt, Generation: meta.Generation, Labels: m.Labels()},
 		time.Unix(0, meta.LastFailure), meta.Reason)
 }
 

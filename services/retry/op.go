@@ -88,8 +88,9 @@ func (s *delayQueue) applyBatch(step *selection, respond func(shardhost.AdminBat
 
 // cancel stages the cancellation of a delayed message, and reports whether it did. If the router shard has recorded
 // the message's absence, the message returns there to be discarded, so that its execution learns of it exactly once.
+// So does a job with an on_end job.
 func (s *delayQueue) cancel(e *ledger.Entry, actor string, tag any) bool {
-	if meta := s.ledger.Meta(e); meta.Run() != 0 && s.shards.Known() {
+	if meta := s.ledger.Meta(e); (meta.Run() != 0 || e.HasEndJob()) && s.shards.Known() {
 		meta.SetCancelled(actor)
 		return s.release(e, meta, tag)
 	}

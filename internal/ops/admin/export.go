@@ -53,7 +53,7 @@ func ExportDeadLetters(ctx context.Context, nc *nats.Conn, selector wire.DLQSele
 
 // requiredIDs returns the message ids of a selector that has no other condition.
 func requiredIDs(s wire.DLQSelector) map[string]bool {
-	if s.Queue+s.Topic+s.Execution+s.Cause+s.Error+s.Search+s.Task != "" || !s.Since.IsZero() || !s.Until.IsZero() || len(s.Filter) > 0 {
+	if s.Queue+s.Topic+s.Execution+s.Cause+s.Error+s.Search+s.Task != "" || !s.Since.IsZero() || !s.Until.IsZero() || len(s.Filter)+len(s.Labels) > 0 {
 		return nil
 	}
 	ids := map[string]bool{}

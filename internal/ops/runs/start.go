@@ -19,7 +19,7 @@ import (
 // Ending holds the final stage and the on_end job, which a start and a close both accept.
 type Ending struct {
 	Final *emit.Message    `json:"final,omitempty" doc:"The final stage, at most 32 KiB. It runs after all other messages and reads their results. Its output is the execution's result."`
-	OnEnd *protocol.EndJob `json:"on_end,omitempty" doc:"A job that is stored each time the execution succeeds, fails or is cancelled. Its payload has id, outcome, reason, cause and sequence."`
+	OnEnd *protocol.EndJob `json:"on_end,omitempty" doc:"A job that is stored each time the execution succeeds, fails or is cancelled. Its payload has id, outcome, reason, cause, sequence and args."`
 }
 
 // Encode returns the wire form of e, in the trace of ctx. It returns INVALID_ARGS if the final stage has several payloads.
@@ -40,16 +40,17 @@ func (e *Ending) Encode(ctx context.Context) (encoded clientwire.Ending, _ error
 type Plan struct {
 	Ending
 
-	Input       []emit.Message `json:"input" nullable:"false" doc:"The first messages, at most 512 KiB in total. Send [] to start without input."`
-	DeadlineMs  int64          `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds, at most one year. The default is no limit."`
-	ResumableMs int64          `json:"resumable_ms,omitempty" minimum:"1" doc:"How long a redrive or a skip can resume the execution after a failure, in milliseconds, from one second to one year. The default is seven days."`
-	RetentionMs int64          `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds, from one second to one year. The default is 24 hours."`
+	Input       []emit.Message  `json:"input" nullable:"false" doc:"The first messages, at most 512 KiB in total. Send [] to start without input."`
+	Labels      protocol.Labels `json:"labels,omitempty" doc:"At most 8 labels, of 256 bytes in total. They reach each message of the execution, and select it in listings."`
+	DeadlineMs  int64           `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds, at most one year. The default is no limit."`
+	ResumableMs int64           `json:"resumable_ms,omitempty" minimum:"1" doc:"How long a redrive or a skip can resume the execution after a failure, in milliseconds, from one second to one year. The default is seven days."`
+	RetentionMs int64           `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds, from one second to one year. The default is 24 hours."`
 }
 
 // Request returns the start request for p. Its messages continue the trace of ctx. It returns INVALID_ARGS if Input is
 // nil instead of empty, or if a message has several payloads. The router validates the rest.
 func (p *Plan) Request(ctx context.Context) (q clientwire.ExecutionStartRequest, err error) {
-	q = clientwire.ExecutionStartRequest{DeadlineMs: p.DeadlineMs, ResumableMs: p.ResumableMs, RetentionMs: p.RetentionMs}
+	q = clientwire.ExecutionStartRequest{DeadlineMs: p.DeadlineMs, ResumableMs: p.ResumableMs, RetentionMs: p.RetentionMs, Labels: p.Labels}
 	if p.Input == nil {
 		return q, protocol.Errorf(protocol.CodeInvalidArgs, "input is missing, and nothing was started: list the first messages, or send [] for none")
 	}

@@ -38,6 +38,7 @@ type Selector struct {
 	since, until            int64                           // Unix nanoseconds
 	errorText               string                          // in lowercase
 	search                  string
+	labels                  string // in the form of protocol.Labels.String
 	taskActor               string // suffix of the actor of the last redrive
 	filter                  *filter.Filter
 }
@@ -60,7 +61,7 @@ func Compile(q wire.DLQSelector) (*Selector, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the time range is empty: since (%s) must be before until (%s)", q.Since.Format(time.RFC3339), q.Until.Format(time.RFC3339))
 	}
 	s := &Selector{
-		queue: q.Queue, topic: q.Topic, execution: q.Execution, applications: q.Applications, errorText: strings.ToLower(q.Error), search: q.Search,
+		queue: q.Queue, topic: q.Topic, execution: q.Execution, applications: q.Applications, errorText: strings.ToLower(q.Error), search: q.Search, labels: q.Labels.String(),
 		since: nanoseconds(q.Since), until: math.MaxInt64,
 	}
 	if !q.Until.IsZero() {
@@ -77,7 +78,7 @@ func Compile(q wire.DLQSelector) (*Selector, error) {
 	if s.ids, err = parseIDs(q.MessageIDs); err == nil && q.Execution != "" {
 		err = scope.CheckExecution(q.Execution)
 	}
-	if err = cmp.Or(err, q.Applications.Check()); err == nil && q.Cause != "" {
+	if err = cmp.Or(err, q.Applications.Check(), q.Labels.Check()); err == nil && q.Cause != "" {
 		s.cause, err = parseCauseID(q.Cause)
 	}
 	if err == nil && len(q.Filter) > 0 {
@@ -138,7 +139,7 @@ func (s *Selector) MatchesWholeQueues() bool {
 func (s *Selector) NeedsError() bool { return s.errorText != "" }
 
 // NeedsContent reports whether s tests the headers or the payload.
-func (s *Selector) NeedsContent() bool { return s.search != "" || !s.filter.MatchesAll() }
+func (s *Selector) NeedsContent() bool { return s.search+s.labels != "" || !s.filter.MatchesAll() }
 
 // MessageIDs returns the selected message ids in no particular order, or nil if s selects every
 // message.
@@ -192,9 +193,12 @@ func (s *Selector) MatchMetadata(l *protocol.DeadLetter) bool {
 		(s.cause == 0 || s.cause.String() == l.Cause)
 }
 
-// MatchContent reports whether a message satisfies the search text and the filter. If the payload
+// MatchContent reports whether a message satisfies the labels, the search text and the filter. If the payload
 // is not JSON, the filter can still test the headers, and its root "input" is absent.
 func (s *Selector) MatchContent(headers map[string][]string, payload []byte) bool {
+	if s.labels != "" && !protocol.IncludesLabels(strings.Join(headers[protocol.HeaderLabels], "&"), s.labels) {
+		return false
+	}
 	if s.search != "" && !bytes.Contains(payload, []byte(s.search)) && !anyValueContains(headers, s.search) {
 		return false
 	}

@@ -78,7 +78,7 @@ func targetOf(request any) string {
 func describeTaskStart(q *wire.TaskStartRequest) string {
 	s := &q.Selector
 	return pairs("queue", s.Queue, "topic", s.Topic, "execution", s.Execution, "applications", strings.Join(s.Applications, ","), "all", q.All, "cause", s.Cause, "task", s.Task,
-		"since", s.Since, "until", s.Until, "search", s.Search != "", "filter", len(s.Filter) > 0,
+		"since", s.Since, "until", s.Until, "search", s.Search != "", "filter", len(s.Filter) > 0, "labels", s.Labels.String(),
 		"limit", q.Limit, "rate", q.Rate, "max_failed_percent", q.MaxFailedPercent, "error", s.Error, "message", strings.Join(s.MessageIDs, ","))
 }
 

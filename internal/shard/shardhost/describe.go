@@ -39,6 +39,7 @@ func DescribeDeadLetter(m *message.Message, meta *message.Meta, cause triage.Cau
 		SizeBytes: len(m.Body), Group: m.Group, Priority: m.Priority, UniqueKey: meta.UniqueKey().Key, Edits: m.Edits,
 	}
 	l.Execution, l.Route, _ = scope.ParseScoped(meta.Queue) // empty for a queue outside an execution
+	l.Labels, _ = protocol.ParseLabels(m.Labels())          // the ingress has validated them
 	if m.ParentRoute != "" {
 		l.ParentID, l.ParentRoute = m.ParentID.String(), m.ParentRoute
 	}

@@ -227,6 +227,9 @@ func (h *Host[O]) Done() <-chan struct{} { return h.stop.Done() }
 // Err returns the error with which Done was closed. It must only be called after Done is closed.
 func (h *Host[O]) Err() error { return h.stop.Err() }
 
+// Require returns UNSUPPORTED if the mesh's format level does not allow f.
+func (h *Host[O]) Require(f format.Feature) error { return h.gate.Require(f) }
+
 // Total returns the number of the service's shards across all instances.
 func (h *Host[O]) Total() int { return h.leases.Total() }
 

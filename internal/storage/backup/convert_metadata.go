@@ -37,7 +37,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 	queue := rest[strings.LastIndexByte(rest, '\n')+1:] // the IDs of a broker and a message may precede it
 	q := queues[queue]
 	switch kind {
-	case "options", "paused", "bind", "missing", "cancelled", "retry-state", "drain":
+	case "options", "paused", "bind", "missing", "cancelled", "retry-state", "drain", "end-jobs":
 	case "route-rate": // its key is hashed like the name of a queue
 	case "execution":
 		queue = scope.ScopedName(rest, "")

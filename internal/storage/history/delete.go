@@ -65,7 +65,7 @@ func (a *Archive) Prune(applications wire.Applications, before int64, reserve ti
 			switch e := &entries[i]; {
 			case e.Ended >= before, e.Expires <= now, e.position == noValue:
 			case b.Queue == "":
-				e.position, e.Brief, e.Expires = noValue, Brief{}, min(e.Expires, e.Ended+reserve.Milliseconds())
+				e.position, e.Labels, e.Brief, e.Expires = noValue, "", Brief{}, min(e.Expires, e.Ended+reserve.Milliseconds())
 				p.Executions++
 			default:
 				e.Expires = now

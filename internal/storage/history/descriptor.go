@@ -28,8 +28,9 @@ type Entry struct {
 	// State is a number below 8 by which a Page can select.
 	State                   uint8
 	Started, Ended, Expires int64
-	// Brief is empty in the result of Archive.Find.
-	Brief Brief
+	// Labels, in the form of protocol.Labels.String, and Brief are empty in the result of Archive.Find.
+	Labels string
+	Brief  Brief
 
 	position int // of its value in the batch, or noValue
 }

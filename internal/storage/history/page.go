@@ -1,10 +1,13 @@
 package history
 
 import (
+	"bytes"
 	"cmp"
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Page collects the first executions of a listing, from any number of sources. Set its fields before the first call.
@@ -19,6 +22,8 @@ type Page struct {
 	Applications []string
 	// Prefix selects the keys that start with it.
 	Prefix string
+	// Labels, in the form of protocol.Labels.String, selects the entries that have all of them.
+	Labels string
 	// States has a bit for each Entry.State to select.
 	States uint8
 
@@ -42,7 +47,17 @@ func (p *Page) Selects(application string) bool {
 // Wants reports whether an execution of a selected application may belong on the page. It does not keep e.Key.
 func (p *Page) Wants(e *Entry) bool {
 	return p.States&(1<<e.State) != 0 && (p.last == nil || p.Compare(e, p.last) < 0) && (p.After == nil || p.Compare(e, p.After) > 0) &&
-		strings.HasPrefix(e.Key, p.Prefix)
+		strings.HasPrefix(e.Key, p.Prefix) && (p.Labels == "" || protocol.IncludesLabels(e.Labels, p.Labels))
+}
+
+// mayHaveLabels reports whether the text of t contains each of the page's labels. That search is far faster than decoding the rows.
+func (p *Page) mayHaveLabels(t table) bool {
+	for label := range strings.SplitSeq(p.Labels, "&") {
+		if !bytes.Contains(t, []byte(label)) {
+			return false
+		}
+	}
+	return true
 }
 
 // Add adds an execution for which Wants has returned true.
@@ -93,8 +108,15 @@ func (a *Archive) List(p *Page) {
 		if p.last != nil && p.Compare(&s.bound, p.last) > 0 {
 			return
 		}
-		for t, row := a.tableOf(s.batch), s.row; row < t.len(); row++ {
+		t := a.tableOf(s.batch)
+		if !p.mayHaveLabels(t) {
+			continue
+		}
+		for row := s.row; row < t.len(); row++ {
 			key, e := t.row(row)
+			if p.Labels != "" {
+				e = t.entry(row)
+			}
 			if e.Key = string(key); !strings.HasPrefix(e.Key, p.Prefix) || !p.Newest && p.last != nil && e.Key > p.last.Key {
 				break
 			}

@@ -19,6 +19,7 @@ func newRandomArchive() (*Archive, []Item) {
 		var entries []Entry
 		for i := range 15 {
 			e := Entry{Key: fmt.Sprintf("%d-%d-%d", random.IntN(30), n, i), State: uint8(random.IntN(2)), Started: int64(2*int(n) + random.IntN(9)), Expires: random.Int64N(9)}
+			e.Labels = []string{"", "a=1", "a=1&b=2", "a=12", "b=2"}[random.IntN(5)]
 			if entries = append(entries, e); e.Expires > 0 {
 				all = append(all, Item{Group: b.Group, Entry: e})
 			}
@@ -31,13 +32,14 @@ func newRandomArchive() (*Archive, []Item) {
 
 func TestList_PagesLikeAFullSort(t *testing.T) {
 	a, all := newRandomArchive()
-	for _, selection := range []Page{{States: 3}, {States: 2}, {States: 3, Prefix: "1"}, {States: 3, Applications: []string{"till"}}} {
+	for _, selection := range []Page{{States: 3}, {States: 2}, {States: 3, Prefix: "1"}, {States: 3, Applications: []string{"till"}}, {States: 3, Labels: "a=1"}, {States: 1, Labels: "a=1&b=2"}} {
 		for _, selection.Newest = range []bool{false, true} {
 			selection.Limit = 7
 			slices.SortFunc(all, func(x, y Item) int { return selection.Compare(&x.Entry, &y.Entry) })
 			var got, want []string
 			for _, item := range all {
-				if selection.Selects(item.Application) && selection.States&(1<<item.State) != 0 && strings.HasPrefix(item.Key, selection.Prefix) {
+				if selection.Selects(item.Application) && selection.States&(1<<item.State) != 0 && strings.HasPrefix(item.Key, selection.Prefix) &&
+					strings.HasPrefix(item.Labels+"&", selection.Labels+strings.Repeat("&", min(len(selection.Labels), 1))) {
 					want = append(want, item.Key)
 				}
 			}

@@ -12,15 +12,16 @@ import (
 
 // table holds entries in the order of their keys, and is searched without decoding it. It consists of a base time of 8
 // bytes, the number of rows, the offset of each row, and the rows. Counts, offsets and the length of a key take 2 bytes. A row has its
-// key, its state, varints for its position, its times and the offset of its Brief.Shared (or 0), and its Brief.Own. Each distinct
-// Brief.Shared precedes the first row that has it. The parts of a brief have their lengths as varints.
+// key, its state, varints for its position and its times, any labels, the offset of its Brief.Shared (or 0), and its Brief.Own. Each distinct
+// Brief.Shared precedes the first row that has it. The labels and the parts of a brief have their lengths as varints.
 type table []byte
 
 const (
 	tableHeaderBytes = 10
 	rowNumbers       = 4
-	// maxRowOverhead is an upper bound on the size of a row and its offset, excluding the key and Brief.Own.
-	maxRowOverhead = 5 + 2 + 3*binary.MaxVarintLen64 + 4
+	hasLabels        = 0x80 // a bit in the state of a row
+	// maxRowOverhead is an upper bound on the size of a row and its offset, excluding the key, the labels and Brief.Own.
+	maxRowOverhead = 5 + 2 + 3*binary.MaxVarintLen64 + 6
 	// maxSharedBytes limits the distinct values of Brief.Shared in a table.
 	maxSharedBytes = 2 << 10
 )
@@ -42,11 +43,17 @@ func newTable(entries []Entry) table {
 			t = protowire.AppendString(t, e.Brief.Shared)
 		}
 		binary.LittleEndian.PutUint16(t[tableHeaderBytes+2*i:], uint16(len(t)))
+		if e.Labels != "" {
+			e.State |= hasLabels
+		}
 		t = append(append(binary.LittleEndian.AppendUint16(t, uint16(len(e.Key))), e.Key...), e.State)
 		for _, n := range [rowNumbers]int64{int64(e.position), e.Ended - base, e.Ended - e.Started, e.Expires - e.Ended} {
 			t = binary.AppendVarint(t, n)
 		}
 		offset := offsets[e.Brief.Shared]
+		if e.Labels != "" {
+			t = protowire.AppendString(t, e.Labels)
+		}
 		if t = protowire.AppendVarint(t, uint64(offset)); offset > 0 {
 			t = protowire.AppendString(t, e.Brief.Own)
 		}
@@ -83,7 +90,7 @@ func (t table) split(i int) (key, rest []byte) {
 	return t[at:end], t[end:]
 }
 
-// row returns the key of row i, and its entry without the key and the brief, which saves allocations.
+// row returns the key of row i, and its entry without the key, the labels and the brief, which saves allocations.
 func (t table) row(i int) ([]byte, Entry) {
 	key, e, _ := t.decode(i)
 	return key, e
@@ -93,6 +100,10 @@ func (t table) row(i int) ([]byte, Entry) {
 func (t table) entry(i int) Entry {
 	key, e, rest := t.decode(i)
 	e.Key = string(key)
+	if _, row := t.split(i); row[0]&hasLabels != 0 {
+		labels, size := protowire.ConsumeString(rest)
+		e.Labels, rest = labels, rest[max(size, 0):]
+	}
 	if offset, size := protowire.ConsumeVarint(rest); offset > 0 && offset < uint64(len(t)) {
 		e.Brief.Shared, _ = protowire.ConsumeString(t[offset:])
 		e.Brief.Own, _ = protowire.ConsumeString(rest[size:])
@@ -100,7 +111,7 @@ func (t table) entry(i int) Entry {
 	return e
 }
 
-// decode is like row, and also returns the bytes that start with the row's brief.
+// decode is like row, and also returns the bytes that start with the row's labels or brief.
 func (t table) decode(i int) (key []byte, _ Entry, rest []byte) {
 	key, rest = t.split(i)
 	state, rest := rest[0], rest[1:]
@@ -110,7 +121,7 @@ func (t table) decode(i int) (key []byte, _ Entry, rest []byte) {
 		numbers[j], rest = n, rest[max(size, 0):]
 	}
 	ended := int64(binary.LittleEndian.Uint64(t)) + numbers[1]
-	return key, Entry{State: state, position: int(numbers[0]), Ended: ended, Started: ended - numbers[2], Expires: ended + numbers[3]}, rest
+	return key, Entry{State: state &^ hasLabels, position: int(numbers[0]), Ended: ended, Started: ended - numbers[2], Expires: ended + numbers[3]}, rest
 }
 
 // search returns the first row whose key is not below key, or the number of rows.

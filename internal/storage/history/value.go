@@ -91,7 +91,7 @@ type fill struct{ items, tableBytes, valueBytes int }
 
 // add counts an item and returns true, unless the batch has no room for it.
 func (f *fill) add(e *Entry, valueBytes int) bool {
-	next := fill{f.items + 1, f.tableBytes + len(e.Key) + len(e.Brief.Own) + maxRowOverhead, f.valueBytes + valueBytes}
+	next := fill{f.items + 1, f.tableBytes + len(e.Key) + len(e.Labels) + len(e.Brief.Own) + maxRowOverhead, f.valueBytes + valueBytes}
 	if f.items > 0 && (next.items > maxItems || next.tableBytes > maxTableBytes || next.valueBytes > maxValueBytes) {
 		return false
 	}

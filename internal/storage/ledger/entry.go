@@ -138,6 +138,7 @@ const (
 	flagAsPublished                     // see Entry.IsAsPublished
 	flagSettling                        // the message was passed to Ledger.Settle
 	flagPlain                           // see isPlain
+	flagEndJob                          // see Ledger.EndJob
 	flagOutput                          // This and the following flags hold a message.Membership.
 	flagOutermost
 	flagJoinNumbers

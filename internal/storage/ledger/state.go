@@ -38,6 +38,7 @@ type state struct {
 	traced      keyMap[traceState] // entries that have Meta.Spans
 	returned    keyMap[int64]      // see Ledger.ReturnedAt
 	expiries    keyMap[int64]      // see Ledger.Expiry
+	endJobs     keyMap[string]     // see Ledger.EndJob
 	queues      map[string]*Queue
 	byExecution map[string][]*Queue
 	accounts    accounts
@@ -58,6 +59,7 @@ type state struct {
 
 	metadataBytes int64 // size of the metadata keys and values
 	retainedBytes int64 // see Ledger.RetainedBytes
+	endJobMemory  int64 // estimated memory of the entries' on_end jobs
 	uniqueMemory  int64 // estimated memory of the entries' unique keys
 
 	charged wire.Usage // see Ledger.Charge
@@ -238,6 +240,7 @@ func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 	s.weight += weightEntry
 	s.setMeta(e, meta)
 	e.setFunction(r.Function)
+	s.addEndJob(e, &r.Summary)
 	if s.classifier != nil {
 		e.SetOwnerState(s.classifier.Classify(meta, r.Function))
 	}
@@ -415,6 +418,7 @@ func (s *state) removeMessage(e *Entry) {
 	s.extras.remove(e.Key)
 	s.returned.remove(e.Key)
 	s.expiries.remove(e.Key)
+	s.removeEndJob(e)
 	s.refused.remove(e.Key)
 	s.histories.remove(e.Key)
 	s.untrace(e)

@@ -78,7 +78,7 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	ids := l.dedup.size(now + l.clock.lead)
 	return wire.Usage{
 		Memory: usageOf(l.messages, l.plain, 0).Memory + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
-			int64(len(l.queues))*MemoryPerQueue + int64(l.traced.size)*memoryPerTrace + l.uniqueMemory +
+			int64(len(l.queues))*MemoryPerQueue + int64(l.traced.size)*memoryPerTrace + l.uniqueMemory + l.endJobMemory +
 			int64(l.metadata.entries.Len())*MemoryPerMetadata + l.metadataBytes + l.charged.Memory,
 		Storage: l.weight - l.records.keptStorage + ids*dedupEntryBytes + l.charged.Storage,
 	}

@@ -142,7 +142,7 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 }
 
 func (m *Summary) decodeHeader(f *pbwire.Reader) {
-	h, isExpiry, isFunction := pbwire.NewReader(f.Slice()), false, false
+	h, isExpiry, isFunction, isEndJob := pbwire.NewReader(f.Slice()), false, false, false
 	for h.Next() {
 		m.Size += uint32(len(h.Bytes))
 		if isExpiry {
@@ -151,6 +151,10 @@ func (m *Summary) decodeHeader(f *pbwire.Reader) {
 		if isFunction {
 			m.Function = string(h.Bytes)
 		}
+		if isEndJob {
+			m.EndJob = string(h.Bytes)
+		}
+		isEndJob = h.Num == 1 && string(h.Bytes) == HeaderEndJob
 		isFunction = h.Num == 1 && string(h.Bytes) == protocol.HeaderFunction
 		isExpiry = h.Num == 1 && string(h.Bytes) == protocol.HeaderExpiresAt
 	}

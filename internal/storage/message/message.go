@@ -110,6 +110,7 @@ type Summary struct {
 	Published uint32 // Message.PublishedAt in Unix seconds
 	Expiry    int64  // see Message.Expiry
 	Function  string // see Message.Function
+	EndJob    string // the value of HeaderEndJob
 
 	Membership Membership
 }
@@ -127,7 +128,7 @@ func (m *Message) Summarize() Summary {
 	return Summary{
 		Published: unixSeconds(m.PublishedAt),
 		ID:        m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: m.Account(),
-		History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function(), Membership: m.Membership,
+		History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function(), EndJob: m.Header(HeaderEndJob), Membership: m.Membership,
 	}
 }
 

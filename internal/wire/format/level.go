@@ -24,6 +24,9 @@ const (
 	KeptMessages        Feature = "kept-messages"
 	StoredAnnouncements Feature = "stored-announcements"
 	History             Feature = "history"
+	JobEndings          Feature = "job-endings"
+	Labels              Feature = "labels"
+	StateValues         Feature = "state-values"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -37,4 +40,7 @@ var features = []Requirement{
 	{KeptMessages, 7, "A run's messages are written again if their remote broker loses them"},
 	{StoredAnnouncements, 7, "A change event that a registry fails to publish is published later"},
 	{History, 7, "Finished runs and kept results move to disk instead of being evicted"},
+	{JobEndings, 7, "A job can have an on_end job, and any on_end job can have arguments"},
+	{Labels, 7, "Runs and messages can have labels"},
+	{StateValues, 7, "A handler can set the state value of its run"},
 }

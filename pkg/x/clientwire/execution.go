@@ -76,6 +76,8 @@ type ExecutionStartRequest struct {
 	ResumableMs int64 `json:"resumable_ms,omitempty"`
 	// RetentionMs is how long the id, input and result are kept after the end. The default is 24 hours.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
+	// Labels are added to each message of the execution. The default is those of the first input message that has any.
+	Labels protocol.Labels `json:"labels,omitempty"`
 	// RerunOf names an execution whose stored request is used instead. No other field may then be set.
 	RerunOf string `json:"rerun_of,omitempty"`
 }
@@ -143,6 +145,9 @@ const (
 	// HeaderParent holds the token of a running delivery, in a publish to the execution of that delivery. A
 	// running execution accepts only such publishes. The header is not stored.
 	HeaderParent = "Waybill-Parent"
+	// HeaderState, with the value "true", marks a follow-up that is no message. Its body becomes the
+	// protocol.ExecutionStatus.StateValue. Its route must be that of the delivery, and the last one applies.
+	HeaderState = "Waybill-State"
 )
 
 // VerbResend is the verb under SubjectWorker on which a worker receives a ResendRequest. The worker does not reply.

@@ -1,6 +1,10 @@
 package clientwire
 
-import "encoding/json"
+import (
+	"encoding/json"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // Requests that concern one message. Any router serves them, and the reply is a protocol.MessageStatus. Both are
 // idempotent. The reply is NOT_FOUND if the message is not stored and its queue has kept no result for it.
@@ -57,3 +61,15 @@ const (
 	// MaxProgressBytes limits the JSON encoding of a handler's progress.
 	MaxProgressBytes = 4 << 10
 )
+
+// DeadLetterNotice describes a dead letter that no handler's error has caused. A worker knows the others itself: it has
+// rejected their messages, or has failed their last attempts before the timeout.
+type DeadLetterNotice struct {
+	MessageID string          `json:"message_id"`
+	Queue     string          `json:"queue"` // full name
+	Function  string          `json:"function,omitempty"`
+	Attempt   uint32          `json:"attempt"`
+	Reason    protocol.Reason `json:"reason"`
+	Error     string          `json:"error"`
+	Labels    protocol.Labels `json:"labels,omitempty"`
+}

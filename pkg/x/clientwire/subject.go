@@ -64,6 +64,9 @@ const (
 	VerbInFlight = "inflight"
 	// VerbWarn carries one line of text for the worker's log. The worker does not reply, and need not subscribe.
 	VerbWarn = "warn"
+	// VerbDeadLetter carries a DeadLetterNotice for the log of an application's worker. The worker does not reply, and need
+	// not subscribe.
+	VerbDeadLetter = "dead-letter"
 )
 
 // Subjects of the services. One instance of the service handles each request, except where the

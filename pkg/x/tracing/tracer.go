@@ -85,6 +85,7 @@ type Message struct {
 	Size       int // payload size in bytes
 	Attempt    uint32
 	Generation uint32
+	Labels     string // the value of protocol.HeaderLabels
 }
 
 // Waybill-specific attribute keys.
@@ -107,6 +108,10 @@ func (m *Message) append(to []attribute.KeyValue) []attribute.KeyValue {
 	}
 	if m.Generation > 0 {
 		to = append(to, keyGeneration.Int64(int64(m.Generation)))
+	}
+	labels, _ := protocol.ParseLabels(m.Labels) // the router has validated them
+	for name, value := range labels {
+		to = append(to, attribute.String("waybill.label."+name, value))
 	}
 	return to
 }

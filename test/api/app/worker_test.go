@@ -150,7 +150,7 @@ func TestRun_LogsDeliveryFields(t *testing.T) {
 	mesh.Serve(shop)
 	handle := must(parse.Enqueue(t.Context(), "run", order{}, client.Header("traceparent", "00-"+traceID+"-b7ad6b7169203331-01")))
 	id := strings.TrimPrefix(handle.ID, "queue.run.shop.parse.")
-	for _, text := range []string{"plain", "with context", "db.table=orders", "handler failed"} {
+	for _, text := range []string{"plain", "with context", "db.table=orders", "message is dead-lettered"} {
 		line := log.await(t, text)
 		for _, field := range []string{" execution=run", " stage=shop.parse", " message_id=" + id, " trace_id=" + traceID} {
 			if strings.Count(line, field) != 1 {

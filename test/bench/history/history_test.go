@@ -82,6 +82,10 @@ func newShop(b *testing.B, runs int) *shop {
 // runID returns ids whose order is unrelated to that of their starts, which is the worst case for a listing by id.
 func runID(i int) string { return fmt.Sprintf("shop-%016x", uint64(i)*0x9e3779b97f4a7c15) }
 
+func labelsOf(i int) map[string]string {
+	return map[string]string{"tenant": strconv.Itoa(i % 50), "ticket": strconv.Itoa(i)}
+}
+
 // each calls f concurrently with the numbers below end, and returns the calls per second.
 func (s *shop) each(end int, f func(i int) error) float64 {
 	group, ctx := errgroup.WithContext(s.b.Context())
@@ -110,7 +114,7 @@ func (s *shop) checkResult(i int) error {
 func (s *shop) fill() {
 	rate := s.each(s.runs, func(i int) error {
 		input := []client.Message{{To: client.Queue(runID(i), route), Data: []byte(strconv.Itoa(i))}}
-		if _, err := s.client.StartExecution(s.b.Context(), runID(i), client.Start{Input: input, MinimalStatus: true}); err != nil {
+		if _, err := s.client.StartExecution(s.b.Context(), runID(i), client.Start{Input: input, Labels: labelsOf(i), MinimalStatus: true}); err != nil {
 			return err
 		}
 		return s.checkResult(i)
@@ -118,12 +122,14 @@ func (s *shop) fill() {
 	fmt.Fprintf(os.Stdout, "%d runs at %.0f runs/s; the history takes %.3f of a quota\n", s.runs, rate, s.Metric("waybill_history_quota_ratio"))
 }
 
-func (s *shop) page(q wire.ExecutionsRequest) time.Duration {
+func (s *shop) page(q wire.ExecutionsRequest) time.Duration { return s.find(q, q.Limit) }
+
+func (s *shop) find(q wire.ExecutionsRequest, want int) time.Duration {
 	began := time.Now()
 	page, err := admin.Executions(s.b.Context(), s.conn, q)
 	check(s.b, err)
-	if len(page.Executions) != q.Limit {
-		s.b.Fatalf("got %d runs, want %d", len(page.Executions), q.Limit)
+	if len(page.Executions) != want {
+		s.b.Fatalf("got %d runs, want %d", len(page.Executions), want)
 	}
 	return time.Since(began)
 }
@@ -186,6 +192,12 @@ var rows = []struct {
 		return s.page(wire.ExecutionsRequest{Newest: true, After: s.early, Limit: 100})
 	}},
 	{"100 runs by id", samples, func(s *shop) time.Duration { return s.page(wire.ExecutionsRequest{After: "shop-8", Limit: 100}) }},
+	{"a run, by its label", samples, func(s *shop) time.Duration {
+		return s.find(wire.ExecutionsRequest{Newest: true, Labels: labelsOf(rand.IntN(s.runs)), Limit: 100}, 1)
+	}},
+	{"100 runs of a tenant", samples, func(s *shop) time.Duration {
+		return s.page(wire.ExecutionsRequest{Newest: true, Labels: map[string]string{"tenant": "7"}, Limit: 100})
+	}},
 	{"a random result", 10 * samples, (*shop).read},
 	{"failover after SIGTERM", failovers, func(s *shop) time.Duration {
 		leaving, _ := s.restart((*harness.Instance).End)

@@ -26,6 +26,7 @@ var coreCases = []string{
 	// Executions.
 	"ExecutionClosed", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
 	"FollowUps_Once", "FollowUps_KeepOrderAndOptions", "Join_Nested", "Ending_FinalOfClose", "OnEnd_InEachShard", "OnEnd_PerOutcome",
+	"JobEnd_PerOutcome", "Labels_ReachRun",
 	"Budget_SkipsLast", "Budget_SurvivesOutage", "Signal_Queue", "Signal_Replaced", "Signal_Timeout", "Items_FailedRunExpires",
 	// Disconnects and restarts.
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",

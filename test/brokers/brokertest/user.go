@@ -63,7 +63,7 @@ func (s *suite) logIn(caseName string) {
 		own = wire.Restrictions{
 			Executions: []string{s.execution, s.execution + "b", s.execution + "p", pad(s.execution)}, // some cases need a second execution
 			Topics:     []string{s.topicPrefix() + ">"},
-			Queues:     []string{s.execution},
+			Queues:     []string{s.execution, s.endQueue()},
 			Namespaces: []string{s.execution},
 		}
 	}

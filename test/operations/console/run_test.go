@@ -67,3 +67,30 @@ func TestRunPage_SendsAwaitedSignal(t *testing.T) {
 	must(t, err)
 	browse(t, "signal.mjs", m.HTTP())
 }
+
+func TestRunPage_ShowsLabelsStateAndProgress(t *testing.T) {
+	m := startMesh(t)
+	c := harness.Connect(t, m.NATS(), client.Name("support"))
+	for route, handler := range map[string]client.Handler{
+		"greet": func(_ context.Context, d *client.Delivery) error {
+			return errors.Join(d.SetState(map[string]any{"turns": 1, "account": 9007199254740993}),
+				d.Emit("think", nil), d.Emit("refuse", nil), d.EmitOn(client.Signal{Name: "message"}, "greet", nil))
+		},
+		"think": func(ctx context.Context, d *client.Delivery) error {
+			err := d.SetProgress(map[string]int{"tokens": 42})
+			<-ctx.Done()
+			return err
+		},
+		"refuse": func(context.Context, *client.Delivery) error { return client.Reject(errors.New("no such tool")) },
+	} {
+		for _, run := range []string{"chat-1", "chat-2"} {
+			_, err := c.Work(t.Context(), run, route, handler, client.Timeout(time.Hour))
+			must(t, err)
+		}
+	}
+	browse(t, "labels.mjs", m.HTTP())
+	for _, run := range []string{"chat-1", "chat-2"} {
+		_, err := c.CancelExecution(t.Context(), run)
+		must(t, err)
+	}
+}

@@ -161,6 +161,7 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("id", l.MessageID)
 	a.printField("queue", l.Queue)
 	a.printField("function", l.Function)
+	a.printField("labels", describeLabels(l.Labels))
 	a.printField("subscription", l.Source)
 	if l.ParentID != "" {
 		a.printField("parent", l.ParentID+" ("+l.ParentRoute+")")

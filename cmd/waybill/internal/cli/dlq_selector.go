@@ -16,19 +16,20 @@ import (
 type dlqSelector struct {
 	Targets []string `arg:"" optional:"" name:"queue-or-id" help:"Dead letters to select: any number of message ids, and at most one of a queue name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers)."`
 
-	Execution string `help:"Select the dead letters of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
-	Cause     string `help:"Select the dead letters with this cause, as listed by dlq causes." placeholder:"ID"`
-	Error     string `help:"Select the dead letters whose error contains this text, ignoring case." placeholder:"TEXT"`
-	Search    string `help:"Select the dead letters whose payload or a header value contains this exact text." placeholder:"TEXT"`
-	Task      string `help:"Select the dead letters that this task has redriven and that have failed again." placeholder:"ID"`
-	Since     string `help:"Select the dead letters that last failed within this duration, such as 2h, or at or after this RFC 3339 time." placeholder:"DURATION|TIME"`
-	Until     string `help:"Select the dead letters that last failed more than this duration ago, or before this RFC 3339 time." placeholder:"DURATION|TIME"`
-	Filter    string `help:"Select the dead letters that match this filter on input (the payload) and metadata.headers: a file name, inline JSON, or - for stdin." placeholder:"F"`
+	Execution string   `help:"Select the dead letters of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
+	Cause     string   `help:"Select the dead letters with this cause, as listed by dlq causes." placeholder:"ID"`
+	Error     string   `help:"Select the dead letters whose error contains this text, ignoring case." placeholder:"TEXT"`
+	Search    string   `help:"Select the dead letters whose payload or a header value contains this exact text." placeholder:"TEXT"`
+	Label     []string `sep:"none" help:"Select the dead letters that have this label. Repeat it to require several." placeholder:"NAME=VALUE"`
+	Task      string   `help:"Select the dead letters that this task has redriven and that have failed again." placeholder:"ID"`
+	Since     string   `help:"Select the dead letters that last failed within this duration, such as 2h, or at or after this RFC 3339 time." placeholder:"DURATION|TIME"`
+	Until     string   `help:"Select the dead letters that last failed more than this duration ago, or before this RFC 3339 time." placeholder:"DURATION|TIME"`
+	Filter    string   `help:"Select the dead letters that match this filter on input (the payload) and metadata.headers: a file name, inline JSON, or - for stdin." placeholder:"F"`
 }
 
 // hasConditions reports whether s has a flag that selects dead letters by more than their queue.
 func (s *dlqSelector) hasConditions() bool {
-	return s.Cause+s.Error+s.Search+s.Task+s.Since+s.Until+s.Filter != ""
+	return s.Cause+s.Error+s.Search+s.Task+s.Since+s.Until+s.Filter != "" || len(s.Label) > 0
 }
 
 // emptyResult returns the text for a listing without dead letters. If a condition was set, the text
@@ -54,7 +55,8 @@ func suggestCauseFlag(err error, argument string) error {
 // resolve returns the validated selector. A name must refer to exactly one queue, topic or execution.
 // Without arguments and flags, the selector matches every dead letter.
 func (s *dlqSelector) resolve(a *app) (wire.DLQSelector, error) {
-	selector := wire.DLQSelector{Cause: s.Cause, Error: s.Error, Search: s.Search, Task: s.Task}
+	labels, labelErr := protocol.LabelsOf(s.Label)
+	selector := wire.DLQSelector{Cause: s.Cause, Error: s.Error, Search: s.Search, Labels: labels, Task: s.Task}
 	var name string
 	for _, target := range s.Targets {
 		id, err := uuid.Parse(target)
@@ -80,7 +82,7 @@ func (s *dlqSelector) resolve(a *app) (wire.DLQSelector, error) {
 		}
 	}
 	_, err := admin.ResolveSelector(selector)
-	if err := cmp.Or(sinceErr, untilErr, filterErr, err); err != nil {
+	if err := cmp.Or(labelErr, sinceErr, untilErr, filterErr, err); err != nil {
 		return selector, err
 	}
 	sources, err := resolveSources(a, name, s.Execution)

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"cmp"
+
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -15,6 +17,7 @@ type enqueueCmd struct {
 	DedupID   string   `name:"dedup-id" help:"Deduplication id. Another job with the same id within two minutes is ignored." placeholder:"ID"`
 
 	deliveryFlags
+	onEndFlags
 }
 
 func (c *enqueueCmd) Run(a *app) error {
@@ -23,7 +26,13 @@ func (c *enqueueCmd) Run(a *app) error {
 		return err
 	}
 	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, deliveryFlags: c.deliveryFlags}
-	receipt, err := p.publish(a, client.Job(name, c.Namespace, c.Function), client.JobReceipt(c.Receipt))
+	opts := []client.PublishOption{client.JobReceipt(c.Receipt)}
+	if job, err := c.endJob(); err != nil {
+		return err
+	} else if job != nil {
+		opts = append(opts, client.OnEnd(client.Message{To: client.Job(job.Queue, cmp.Or(job.Namespace, c.Namespace), job.Function), Data: job.Args}))
+	}
+	receipt, err := p.publish(a, client.Job(name, c.Namespace, c.Function), opts...)
 	if err != nil {
 		return err
 	}

@@ -59,6 +59,7 @@ type executionLsCmd struct {
 	State       protocol.ExecutionState `help:"List only the executions in this state: open, running, succeeded, failed or cancelled." placeholder:"STATE"`
 	Application []string                `help:"List only the executions of this application. Repeatable. Default: all that the user may see." placeholder:"NAME"`
 	Prefix      string                  `help:"List only the executions whose ids start with this text." placeholder:"TEXT"`
+	Label       []string                `sep:"none" help:"List only the executions that have this label. Repeat it to require several." placeholder:"NAME=VALUE"`
 	Limit       *int                    `help:"List only this many executions, newest first; at most 1000. Default 50 on a terminal without --json, and otherwise all, by id." placeholder:"N" xor:"extent"`
 	All         bool                    `help:"List all executions by id, even on a terminal." xor:"extent"`
 
@@ -75,8 +76,11 @@ func (c *executionLsCmd) Run(a *app) error {
 // fetch returns the newest page or all executions.
 func (c *executionLsCmd) fetch(a *app) (admin.ExecutionPage, error) {
 	const terminalPage = 50
-	q := wire.ExecutionsRequest{State: c.State, Applications: c.Application, Prefix: c.Prefix}
+	labels, err := protocol.LabelsOf(c.Label)
+	q := wire.ExecutionsRequest{State: c.State, Applications: c.Application, Prefix: c.Prefix, Labels: labels}
 	switch {
+	case err != nil:
+		return admin.ExecutionPage{}, err
 	case c.Limit != nil && (*c.Limit < 1 || *c.Limit > admin.MaxPage):
 		return admin.ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be between 1 and %d, or use --all", *c.Limit, admin.MaxPage)
 	case c.Limit != nil:
@@ -98,7 +102,7 @@ func (c *executionLsCmd) list(a *app) error {
 	switch {
 	case len(page.Missing) > 0:
 		empty = "no executions on the shards that responded"
-	case c.Prefix != "" || len(c.Application) > 0:
+	case c.Prefix != "" || len(c.Application)+len(c.Label) > 0:
 		empty = "no matching executions"
 	case c.State != "":
 		empty = "no " + string(c.State) + " executions"
@@ -108,7 +112,7 @@ func (c *executionLsCmd) list(a *app) error {
 		for i := range all {
 			e := &all[i]
 			ready, delayed, dead := executionCounts(e, &e.ExecutionCounts)
-			g.row(e.Execution, describeExecutionState(e), describeDone(&e.ExecutionCounts), ready, e.InFlight, delayed, dead, ago(e.StartedAt),
+			g.row(e.Execution, describeListedState(e), describeDone(&e.ExecutionCounts), ready, e.InFlight, delayed, dead, ago(e.StartedAt),
 				byteSize(e.MemoryBytes), byteSize(e.StorageBytes), cmp.Or(e.User, "-"))
 		}
 		a.printGrid(g, empty)

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/emit"
@@ -13,11 +14,10 @@ import (
 
 // endingFlags name the final stage and the on_end job of an execution.
 type endingFlags struct {
-	Final          string `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
-	FinalPayload   string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
-	OnEnd          string `help:"Enqueue a job for this function each time the execution succeeds, fails or is cancelled. Needs --on-end-queue." placeholder:"FUNCTION"`
-	OnEndQueue     string `help:"Job queue of --on-end. The queue of an application's job has the name of the job, such as shop.finished, unless it is shared." placeholder:"QUEUE"`
-	OnEndNamespace string `help:"Namespace of --on-end. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
+	Final        string `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
+	FinalPayload string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
+
+	onEndFlags
 }
 
 // ending returns the messages that the flags name, in the trace of ctx.
@@ -28,18 +28,33 @@ func (f *endingFlags) ending(ctx context.Context) (clientwire.Ending, error) {
 	} else if f.FinalPayload != "" {
 		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "--final-payload has no final stage, and nothing was changed: add --final")
 	}
-	if f.OnEnd+f.OnEndQueue+f.OnEndNamespace == "" {
-		return e.Encode(ctx)
-	}
-	if f.OnEnd == "" || f.OnEndQueue == "" {
-		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "the on_end job is incomplete, and nothing was changed: specify both --on-end and --on-end-queue")
-	}
-	queue, err := parseNamedQueue(f.OnEndQueue)
-	if err != nil {
+	var err error
+	if e.OnEnd, err = f.endJob(); err != nil {
 		return clientwire.Ending{}, err
 	}
-	e.OnEnd = &protocol.EndJob{Queue: queue, Function: f.OnEnd, Namespace: f.OnEndNamespace}
 	return e.Encode(ctx)
+}
+
+// onEndFlags name the on_end job of an execution or a job.
+type onEndFlags struct {
+	OnEnd          string `help:"Enqueue a job for this function each time the execution or job succeeds, fails or is cancelled. Needs --on-end-queue." placeholder:"FUNCTION"`
+	OnEndQueue     string `help:"Job queue of --on-end. The queue of an application's job has the name of the job, such as shop.finished, unless it is shared." placeholder:"QUEUE"`
+	OnEndNamespace string `help:"Namespace of --on-end. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
+	OnEndArgs      string `help:"Arguments of --on-end as JSON, which arrive in the field args of its payload. Default none." placeholder:"JSON"`
+}
+
+// endJob returns the job that the flags name, or nil.
+func (f *onEndFlags) endJob() (job *protocol.EndJob, _ error) {
+	switch {
+	case *f == onEndFlags{}:
+		return job, nil
+	case f.OnEnd == "" || f.OnEndQueue == "":
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the on_end job is incomplete, and nothing was changed: specify both --on-end and --on-end-queue")
+	case f.OnEndArgs != "" && !json.Valid([]byte(f.OnEndArgs)):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, `invalid --on-end-args %.64q, and nothing was changed: pass JSON, such as '{"tenant":"acme"}'`, f.OnEndArgs)
+	}
+	queue, err := parseNamedQueue(f.OnEndQueue)
+	return &protocol.EndJob{Queue: queue, Function: f.OnEnd, Namespace: f.OnEndNamespace, Args: []byte(f.OnEndArgs)}, err
 }
 
 // runFlags are the settings of a start request, which execution start and schedule add share.

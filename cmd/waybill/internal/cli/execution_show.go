@@ -26,7 +26,7 @@ func (c *executionShowCmd) print(a *app) error {
 	return a.show(s, func() {
 		printExecutionFields(a, &s)
 		writeRoutes(a.stdout, &s)
-		for _, g := range []*grid{durationsGrid(s.Routes), budgetsGrid(s.Routes), signalsGrid(s.Signals), untakenGrid(s.UntakenSignals), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
+		for _, g := range []*grid{progressGrid(s.Progress), durationsGrid(s.Routes), budgetsGrid(s.Routes), signalsGrid(s.Signals), untakenGrid(s.UntakenSignals), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
 			if g.t.Length() > 0 {
 				a.printf("")
 				g.write(a.stdout)
@@ -48,6 +48,8 @@ func printExecutionFields(a *app, s *protocol.ExecutionStatus) {
 	a.printField("reason", string(s.Reason))
 	a.printField("cause", abbreviate(s.Cause, 1000))
 	a.printField("waits for", describeWaits(s.WaitsFor))
+	a.printField("labels", describeLabels(s.Labels))
+	a.printField("state value", string(s.StateValue))
 	a.printField("user", s.User)
 	a.printField("rerun of", s.RerunOf)
 	a.printTime("started", s.StartedAt)

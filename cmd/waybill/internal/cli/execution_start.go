@@ -46,8 +46,9 @@ type executionStartCmd struct {
 	Route    string   `arg:"" optional:"" help:"Route of the first stage."`
 	Payloads []string `arg:"" optional:"" name:"payload" sep:"none" help:"Payload of each input message; - reads one from stdin."`
 
-	Input   string `help:"Read the input from a file with lines such as {\"route\":\"parse\",\"data\":{\"n\":1}}; - reads stdin. A line can have text or data_base64 instead of data, and headers." placeholder:"FILE"`
-	NoInput bool   `help:"Start the execution without input messages."`
+	Input   string   `help:"Read the input from a file with lines such as {\"route\":\"parse\",\"data\":{\"n\":1}}; - reads stdin. A line can have text or data_base64 instead of data, and headers." placeholder:"FILE"`
+	NoInput bool     `help:"Start the execution without input messages."`
+	Label   []string `sep:"none" help:"Add a label, by which the execution and its dead letters can be found. May be repeated, up to 8 labels of 256 bytes in total." placeholder:"NAME=VALUE"`
 	runFlags
 	startFlags
 }
@@ -55,6 +56,9 @@ type executionStartCmd struct {
 func (c *executionStartCmd) Run(a *app) error {
 	q, err := c.request(a.ctx)
 	if err != nil {
+		return err
+	}
+	if q.Labels, err = protocol.LabelsOf(c.Label); err != nil {
 		return err
 	}
 	input, err := c.input(a)

@@ -82,6 +82,23 @@ func describeExecutionState(s *protocol.ExecutionStatus) string {
 	return string(s.State) + " (" + strings.Join(notes, ", ") + ")"
 }
 
+// describeListedState is like describeExecutionState, and also names an awaited signal.
+func describeListedState(s *protocol.ExecutionStatus) string {
+	if len(s.Signals) == 0 {
+		return describeExecutionState(s)
+	}
+	return describeExecutionState(s) + ", awaits " + abbreviate(s.Signals[0].Name, 40)
+}
+
+// progressGrid lists the progress of the running handlers.
+func progressGrid(all []protocol.StageProgress) *grid {
+	g := newGrid("RUNNING", "MESSAGE", "PROGRESS")
+	for _, p := range all {
+		g.row(p.Route, p.MessageID, abbreviate(string(p.Value), 200))
+	}
+	return g
+}
+
 // describeWaits returns a list such as "worker, signal".
 func describeWaits(reasons []protocol.WaitReason) string {
 	names := make([]string, len(reasons))

@@ -37,6 +37,7 @@ type deliveryFlags struct {
 	Priority  uint8          `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
 	Delay     time.Duration  `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
 	At        time.Time      `help:"Deliver at this time, which needs a zone, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	Label     []string       `sep:"none" help:"Add a label, by which dead letters and executions can be found. May be repeated, up to 8 labels of 256 bytes in total." placeholder:"NAME=VALUE"`
 	UniqueKey string         `help:"Store nothing while a message with this key is ready or delayed, and wait for one that is running. Not for topics." placeholder:"KEY"`
 	Replace   bool           `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
 	TTL       *time.Duration `name:"ttl" help:"Discard the message unless its first attempt starts within this time after it is due, such as 10m. Default: no expiry." xor:"expiry" placeholder:"TIME"`
@@ -89,6 +90,11 @@ func (c *publishFlags) options() ([]client.PublishOption, error) {
 		}
 		opts = append(opts, client.TTL(*c.TTL))
 	}
+	labels, err := protocol.LabelsOf(c.Label)
+	if err != nil {
+		return nil, err
+	}
+	opts = append(opts, client.Labels(labels))
 	headers, err := parseHeaders(c.Header)
 	for name, value := range headers {
 		opts = append(opts, client.Header(name, value))

@@ -156,6 +156,9 @@ func describeSelector(s *wire.DLQSelector) string {
 	add("--cause", s.Cause)
 	add("--error", s.Error)
 	add("--search", s.Search)
+	for _, pair := range labelPairs(s.Labels) {
+		add("--label", pair)
+	}
 	add("--task", s.Task)
 	add("--filter", string(s.Filter))
 	if !s.Since.IsZero() {

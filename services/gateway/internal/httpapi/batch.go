@@ -30,6 +30,7 @@ type Envelope struct {
 	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
 	UniqueKey     string            `json:"unique_key,omitempty" minLength:"1" doc:"While a message with this key is ready or delayed, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace       bool              `json:"replace,omitempty" doc:"Replace the pending message that has the same unique key."`
+	Labels        protocol.Labels   `json:"labels,omitempty" doc:"At most 8 labels, of 256 bytes in total."`
 	OnceKey       string            `json:"once_key,omitempty" minLength:"1" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
 }
 
@@ -113,7 +114,7 @@ func (e *Envelope) message() (client.Message, error) {
 	return withOnceKey(e.OnceKey, client.Message{
 		To: to, Data: data, Headers: e.Headers, DedupID: e.DedupID, Delay: delay(e.DelayMs), DeliverAt: e.DeliverAt,
 		Group: e.Group, Priority: e.Priority, TTL: delay(e.TTLMs), ExpiresAt: e.ExpiresAt,
-		UniqueKey: e.UniqueKey, Replace: e.Replace,
+		UniqueKey: e.UniqueKey, Replace: e.Replace, Labels: e.Labels,
 	}), nil
 }
 

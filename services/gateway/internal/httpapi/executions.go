@@ -37,6 +37,7 @@ type executionsInput struct {
 	State        string   `query:"state" enum:"open,running,succeeded,failed,cancelled" doc:"Filter by state."`
 	Applications []string `query:"application" maxItems:"64" doc:"Filter by application. Separate several with commas."`
 	Prefix       string   `query:"prefix" maxLength:"64" doc:"Select the executions whose ids start with this text."`
+	Labels       []string `query:"label,explode" maxItems:"8" doc:"Select the executions that have this label, as NAME=VALUE. Repeat it to require several."`
 	Newest       bool     `query:"newest" doc:"Order by start time, newest first, instead of by id."`
 	After        string   `query:"after" maxLength:"600" doc:"The field next of the previous page. Omit it for the first page."`
 	Limit        int      `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
@@ -133,7 +134,11 @@ func (s executionAPI) prune(ctx context.Context, in *pruneInput) (*response[wire
 }
 
 func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[admin.ExecutionPage], error) {
-	q := wire.ExecutionsRequest{State: protocol.ExecutionState(in.State), Applications: in.Applications, Prefix: in.Prefix, Newest: in.Newest, After: in.After, Limit: in.Limit}
+	labels, err := protocol.LabelsOf(in.Labels)
+	if err != nil {
+		return nil, err
+	}
+	q := wire.ExecutionsRequest{State: protocol.ExecutionState(in.State), Applications: in.Applications, Prefix: in.Prefix, Labels: labels, Newest: in.Newest, After: in.After, Limit: in.Limit}
 	return respond(admin.Executions(ctx, s.nc, q))
 }
 

@@ -23,7 +23,7 @@ import (
 var singleValueHeaders = map[string]bool{
 	"nats-msg-id": true, "waybill-delay-ms": true, "waybill-deliver-at": true, "waybill-group": true, "waybill-priority": true,
 	"waybill-unique-key": true, "waybill-unique-replace": true, "waybill-once-key": true,
-	"waybill-ttl-ms": true, "waybill-expires-at": true,
+	"waybill-ttl-ms": true, "waybill-expires-at": true, "waybill-labels": true, "waybill-on-end": true,
 	"content-type": true, protocol.HeaderCorrelation: true,
 }
 
@@ -45,6 +45,8 @@ type Publication struct {
 	UniqueKey string `header:"Waybill-Unique-Key" doc:"While a message with this key is ready or delayed, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace   bool   `header:"Waybill-Unique-Replace" doc:"Replace the pending message that has the same unique key."`
 	OnceKey   string `header:"Waybill-Once-Key" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
+	Labels    string `header:"Waybill-Labels" doc:"Labels as a URL query, such as tenant=acme&ticket=4711. At most 8, of 256 bytes in total."`
+	OnEnd     string `header:"Waybill-On-End" doc:"A job of the same application that is stored when this job ends, as JSON with queue, function and optional args. At most 4 KiB. Only for jobs."`
 	RawBody   []byte
 
 	headers map[string]string
@@ -89,6 +91,11 @@ func (in *Publication) message(to client.Destination) (client.Message, error) {
 			return client.Message{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: %v", protocol.HeaderExpiresAt, in.ExpiresAt, err)
 		}
 		in.headers[protocol.HeaderExpiresAt] = in.ExpiresAt
+	}
+	for name, value := range map[string]string{protocol.HeaderLabels: in.Labels, protocol.HeaderOnEnd: in.OnEnd} {
+		if value != "" { // the router validates it
+			in.headers[name] = value
+		}
 	}
 	return withOnceKey(in.OnceKey, client.Message{
 		To: to, Data: in.RawBody, Headers: in.headers, DedupID: in.DedupID,

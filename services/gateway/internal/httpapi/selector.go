@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
@@ -19,6 +20,7 @@ type SelectorQuery struct {
 	Cause      string    `query:"cause" doc:"Select one cause, by its id from /dead-letters/causes."`
 	Error      string    `query:"error" doc:"Select dead letters whose error contains this text, ignoring case."`
 	Search     string    `query:"search" doc:"Select dead letters whose payload or a header value contains this exact text."`
+	Labels     []string  `query:"label,explode" maxItems:"8" doc:"Select dead letters that have this label, as NAME=VALUE. Repeat it to require several."`
 	Task       string    `query:"task" doc:"Select dead letters that this task has redriven and that have failed again."`
 	Since      time.Time `query:"since" doc:"Select dead letters that last failed at or after this time."`
 	Until      time.Time `query:"until" doc:"Select dead letters that last failed before this time."`
@@ -27,7 +29,12 @@ type SelectorQuery struct {
 
 // selector validates the parameters and returns the selector with canonical names.
 func (q *SelectorQuery) selector() (wire.DLQSelector, error) {
+	labels, err := protocol.LabelsOf(q.Labels)
+	if err != nil {
+		return wire.DLQSelector{}, err
+	}
 	return admin.ResolveSelector(wire.DLQSelector{
+		Labels:     labels,
 		MessageIDs: q.MessageIDs, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution,
 		Cause: q.Cause, Error: q.Error, Search: q.Search, Task: q.Task, Since: q.Since, Until: q.Until, Filter: typed.TrimBOM([]byte(q.Filter)),
 	})
@@ -39,9 +46,13 @@ type TaskSelector wire.DLQSelector
 // TransformSchema implements huma.SchemaTransformer. It rejects empty strings, which decode like omitted
 // fields. An unset variable in a script would otherwise make a task discard more than was meant.
 func (TaskSelector) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
-	for _, field := range s.Properties {
+	for name, field := range s.Properties {
 		if field.Type == huma.TypeString {
 			field.MinLength = new(1)
+			field.PrecomputeMessages()
+		}
+		if name == "labels" {
+			field.MinProperties = new(1)
 			field.PrecomputeMessages()
 		}
 	}

@@ -61,7 +61,7 @@ func IsPublisherHeader(name, value string, own bool) bool {
 	switch {
 	case meshHeaders[name], name == protocol.HeaderMessageID:
 		return false
-	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
+	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt || name == protocol.HeaderLabels || name == message.HeaderEndJob):
 		return true
 	case own && (name == clientwire.HeaderSkipped || name == clientwire.HeaderSignal):
 		return protocol.CheckHeaderValue(name, value) == nil

@@ -159,6 +159,7 @@ func (a *Ack) Settle() {
 // Reject turns the acknowledgment into a rejection with the given error text.
 func (a *Ack) Reject(text string) {
 	d, _ := DeliveryOf(a.Entry)
+	d.isMeshRejection = true
 	a.outcomes.Tracker.unrecorded.Add(-1)
 	a.outcomes.Tracker.fail(d, protocol.Rejected, truncateErrorText(text))
 }

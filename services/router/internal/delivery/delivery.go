@@ -60,11 +60,12 @@ type Delivery struct {
 	timings allowance.Sample
 	sample  *allowance.Sample // adjusts the consumer's prefetch allowance when the delivery ends; may be nil
 
-	isUnconfirmed  bool // it is overdue only because of the backstop; see Tracker.handleDeadline
-	isPlaceholder  bool // see Tracker.addPlaceholder
-	isRival        bool // the placeholder counts as in flight; see Auditor.trackRival
-	isFinalRefusal bool // see queue.RefusalFinal
-	startsTrace    bool // see frame.Delivery.StartsTrace
+	isUnconfirmed   bool // it is overdue only because of the backstop; see Tracker.handleDeadline
+	isPlaceholder   bool // see Tracker.addPlaceholder
+	isRival         bool // the placeholder counts as in flight; see Auditor.trackRival
+	isMeshRejection bool // the router has rejected it, not its handler
+	isFinalRefusal  bool // see queue.RefusalFinal
+	startsTrace     bool // see frame.Delivery.StartsTrace
 
 	// span is nil if the message is not traced. It is unsampled if the attempt has left its publisher's trace for one
 	// that the router does not record.

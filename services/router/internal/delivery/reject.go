@@ -10,6 +10,12 @@ import (
 // on_dead_letter option therefore applies.
 func (tr *Tracker) Reject(e *broker.Entry, c *queue.Consumer, text string) {
 	d := tr.start(e, c.Source, c)
+	d.isMeshRejection = true
 	tr.releaseCapacity(d)
 	tr.fail(d, protocol.Rejected, text)
+}
+
+// HasHandlerError reports whether d has ended with an error that its handler has returned in time.
+func (d *Delivery) HasHandlerError() bool {
+	return d.Outcome == protocol.Failed || d.Outcome == protocol.Rejected && !d.isMeshRejection
 }

@@ -60,7 +60,7 @@ func (tr *Traces) start(d *Delivery, m *broker.Message) map[string][]string {
 		return m.Headers
 	}
 	d.span = tr.Tracer.Deliver(parent, m.Headers, spans, d.Queue.Destination(), tracing.Message{
-		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
+		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation, Labels: m.Labels(),
 	})
 	if isFull {
 		tr.attempts.Set(keyOf(execution, tr.Executions.ActiveRecord(execution), d.span.SpanContext()), 1)

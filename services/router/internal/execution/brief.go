@@ -35,6 +35,7 @@ func briefOf(record []byte, e *history.Entry, hasInput bool) history.Brief {
 	maps.DeleteFunc(r.ItemCounts, func(route string, _ [2]int64) bool { return route != "" })
 	r.State, r.Application, r.Started, r.Closed, r.Ended, r.TraceID, r.CloseDigest = "", "", 0, 0, 0, "", ""
 	r.Summary, r.Timings, r.Edges, r.Members, r.Failures, r.Removals, r.OnEnd = nil, nil, nil, nil, nil, nil, nil
+	r.Labels, r.Correlation, r.StateValue = "", "", nil
 	shared, _ := json.Marshal(&r.ExecutionRecord) //nolint:errchkjson // a record has only strings and integers
 	return history.Brief{Shared: string(shared), Own: string(append(own, trace...))}
 }
@@ -56,6 +57,7 @@ func fromBrief(item *history.Item) *run {
 	}
 	r.State, r.Started, r.Closed, r.Ended = state, item.Started, item.Started+numbers[0], item.Ended+numbers[1]
 	r.Summary[""], r.TraceID, r.archived.isBrief = [4]int64(numbers[2:]), hex.EncodeToString(own), true
+	r.Labels = item.Labels
 	if r.Deadline > 0 {
 		r.Deadline += r.Started
 	}

@@ -77,7 +77,7 @@ func (e *ending) close(r *run) (err error) {
 			"name them in the start or the first close", r.id, r.State)
 	}
 	user := cmp.Or(r.User, e.user)
-	if err := e.admit(r, user); err != nil {
+	if err := cmp.Or(e.passOn(&r.ExecutionRecord), e.admit(r, user)); err != nil {
 		return err
 	}
 	t.transition(r, protocol.ExecutionRunning, "", "")

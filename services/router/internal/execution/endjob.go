@@ -22,9 +22,11 @@ func (t *Table) reportOutcome(r *run, reason protocol.EndReason, cause string) {
 	}
 	m, err := message.Decode(r.OnEnd.Message)
 	if err == nil {
-		end := protocol.RunEnd{ID: r.id, Outcome: r.State, Reason: reason, Cause: cause, Sequence: r.Outcomes}
-		_, end.UntakenSignals = t.Signals.Untaken(r.id)
-		m.Body, _ = json.Marshal(end) //nolint:errchkjson // it has only strings and integers
+		var report protocol.EndReport
+		_ = json.Unmarshal(m.Body, &report) // the ingress has written it
+		report.RunEnd = protocol.RunEnd{ID: r.id, Outcome: r.State, Reason: reason, Cause: cause, Sequence: r.Outcomes}
+		_, report.UntakenSignals = t.Signals.Untaken(r.id)
+		m.Body = report.Encode()
 		err = t.EndJobs.Store(r.id, r.User, r.OnEnd.Queue, m)
 	}
 	if err != nil { // ParseEnding rules this out

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/endjob"
@@ -43,6 +44,8 @@ type Env struct {
 	Parser   publish.Parser
 	Quota    shardenv.Quota
 	Users    shardenv.Users
+	// ProgressOf returns protocol.ExecutionStatus.Progress.
+	ProgressOf func(execution string) []protocol.StageProgress
 	// SummaryBytes limits the memory of the summaries in the ledger, beyond which their skipped dead letters are deleted.
 	SummaryBytes int64
 }

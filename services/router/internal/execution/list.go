@@ -15,7 +15,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
-const maxPage = 1000
+const (
+	maxPage = 1000
+	// listedSignals limits the awaited signals of a row, so that a page fits into a NATS message.
+	listedSignals = 3
+)
 
 // list returns a page of the executions in this router's shards.
 func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
@@ -57,7 +61,7 @@ func List(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (page
 	for _, r := range l.rows {
 		// The id may have expired and been taken by another application since it was selected.
 		if s := r.status; s != nil && l.selection.Selects(s.Application) {
-			s.Routes, s.Warnings, s.Joins, s.Failures = nil, nil, nil, nil
+			s.Routes, s.Warnings, s.Joins, s.Failures, s.StateValue = nil, nil, nil, nil, nil
 			page.Executions = append(page.Executions, *s)
 		}
 	}
@@ -80,6 +84,7 @@ type row struct {
 
 func newListing(q *wire.ExecutionsRequest) (*listing, error) {
 	p := history.Page{Limit: min(cmp.Or(max(q.Limit, 0), maxPage), maxPage) + 1, Newest: q.Newest, Applications: q.Applications, Prefix: q.Prefix, States: math.MaxUint8}
+	p.Labels = q.Labels.String()
 	if q.State != "" {
 		p.States = 1 << stateNumber(q.State) // 0 for an unknown state
 	}
@@ -87,7 +92,7 @@ func newListing(q *wire.ExecutionsRequest) (*listing, error) {
 	if q.After != "" {
 		p.After = &history.Entry{Key: execution, Started: started.UnixMilli()}
 	}
-	return &listing{selection: p, tables: make(map[string]*Table)}, cmp.Or(q.Applications.Check(), err)
+	return &listing{selection: p, tables: make(map[string]*Table)}, cmp.Or(q.Applications.Check(), q.Labels.Check(), err)
 }
 
 // collect adds the first executions of t to the selection. It adds none if the shard has closed or ctx has ended.
@@ -98,9 +103,9 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 		for id := range t.byApplication.of(p.Applications) {
 			e, r := history.Entry{Key: id}, t.active[id]
 			if parked, ok := t.parking.runs[id]; ok {
-				e.State, e.Started = stateNumber(protocol.ExecutionRunning), parked.started
+				e.State, e.Started, e.Labels = stateNumber(protocol.ExecutionRunning), parked.started, parked.labels
 			} else if r != nil && r.State != "" && r.archived == nil && (r.Summary == nil || !isDiagnostic(id)) {
-				e.State, e.Started = stateNumber(r.State), r.Started
+				e.State, e.Started, e.Labels = stateNumber(r.State), r.Started, r.Labels
 			} else {
 				continue
 			}
@@ -109,7 +114,7 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 			}
 		}
 		for s := range t.retention.of(p.Applications) {
-			if !yield(history.Entry{Key: s.execution(), State: stateNumber(s.state.Value()), Started: s.started}) {
+			if !yield(history.Entry{Key: s.execution(), State: stateNumber(s.state.Value()), Started: s.started, Labels: s.labels()}) {
 				return
 			}
 		}
@@ -133,11 +138,13 @@ func (l *listing) collect(ctx context.Context, t *Table) {
 func (l *listing) observe(ctx context.Context) {
 	began := time.Now()
 	_ = shardenv.QueryEach(slices.DeleteFunc(slices.Clone(l.rows), func(r *row) bool { return r.item.IsStored() }), func(r *row) error {
-		v, err := statusRequest(r.table, r.item.Key).observe(ctx, nil, began)
+		q := statusRequest(r.table, r.item.Key)
+		v, err := q.observe(ctx, nil, began)
 		if item := archivedItem(err); item != nil {
 			r.item = *item
-		} else if err == nil {
+		} else if err == nil && q.addSignals(ctx, &v.status) == nil {
 			r.status = &v.status
+			r.status.Signals = r.status.Signals[:min(len(r.status.Signals), listedSignals)]
 		}
 		return nil // the execution has expired, or the coverage omits its shard
 	})

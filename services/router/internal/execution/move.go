@@ -117,7 +117,7 @@ func (m *move) add(s *summary, retention time.Duration) bool {
 	if t.active[id] != nil || t.EndJobs.IsHolding(id) || len(records) > history.MaxRecords {
 		return true
 	}
-	e := history.Entry{Key: id, State: stateNumber(s.state.Value()), Started: s.started, Ended: s.ended}
+	e := history.Entry{Key: id, State: stateNumber(s.state.Value()), Started: s.started, Ended: s.ended, Labels: s.labels()}
 	if s.hasPurged { // MinRetention counts from the last request to purge its messages
 		e.Ended = max(e.Ended, t.nowMs()+(s.freeableAt-t.Clock.Now-int64(MinRetention))/int64(time.Millisecond))
 	}

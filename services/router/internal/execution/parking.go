@@ -18,11 +18,12 @@ type parking struct {
 	runs map[string]parkedRun
 }
 
-// parkedRun is the part of a run that its record lacks, and its start for listings.
+// parkedRun is the part of a run that its record lacks, and its start and labels for listings.
 type parkedRun struct {
 	queues, reserved nameSet
 	version          uint64
 	started          int64
+	labels           string
 	isLocal          bool
 }
 
@@ -40,7 +41,7 @@ func (p *parking) park(r *run, c *snapshot) bool {
 	if p.runs == nil {
 		p.runs = make(map[string]parkedRun)
 	}
-	p.runs[r.id] = parkedRun{r.queues, r.reserved, r.version, r.Started, r.isLocal}
+	p.runs[r.id] = parkedRun{r.queues, r.reserved, r.version, r.Started, r.Labels, r.isLocal}
 	return true
 }
 

@@ -65,10 +65,11 @@ func (t *Table) Start(queueName string) {
 	}
 }
 
-// Published is like Start for a client's message m. The first one determines the execution's user and trace.
+// Published is like Start for a client's message m. The first one determines the execution's user, trace and labels.
 func (t *Table) Published(queueName, user string, m *message.Message) {
 	if r := t.of(queueName); r != nil && r.State == "" {
 		r.User, r.TraceID = user, traceOf(m)
+		adoptHeaders(&r.ExecutionRecord, m)
 	}
 	t.Start(queueName)
 }

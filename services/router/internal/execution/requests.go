@@ -76,7 +76,7 @@ func (q *request) apply(ctx context.Context) (protocol.ExecutionStatus, error) {
 		}
 	}
 	if err == nil {
-		err = cmp.Or(q.addSignals(ctx, &status), q.addPayloads(ctx, &status))
+		err = cmp.Or(q.addSignals(ctx, &status), q.addProgress(ctx, &status), q.addPayloads(ctx, &status))
 	}
 	return status, err
 }

@@ -34,15 +34,16 @@ const (
 type start struct {
 	ending
 
-	request *clientwire.ExecutionStartRequest
-	stored  []byte // the request as JSON, without its trace context
-	input   []publish.Request
+	request   *clientwire.ExecutionStartRequest
+	stored    []byte // the request as JSON, without its trace context
+	input     []publish.Request
+	inherited wire.ExecutionRecord // has only the fields of PassOn
 }
 
 // checkStart validates the settings of a client's start request.
 func checkStart(q *clientwire.ExecutionStartRequest) error {
 	switch {
-	case q.RerunOf != "" && (len(q.Input) > 0 || q.Ending != clientwire.Ending{} || q.DeadlineMs != 0 || q.ResumableMs != 0 || q.RetentionMs != 0):
+	case q.RerunOf != "" && (len(q.Input) > 0 || q.Ending != clientwire.Ending{} || q.DeadlineMs != 0 || q.ResumableMs != 0 || q.RetentionMs != 0 || len(q.Labels) > 0):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "rerun_of cannot be combined with other fields, because a rerun uses the stored request: omit them")
 	case q.DeadlineMs < 0 || q.DeadlineMs > protocol.MaxDurationMs:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline_ms %d: must be from 1 to %d (one year), or omitted", q.DeadlineMs, protocol.MaxDurationMs)
@@ -67,7 +68,7 @@ func encodeStart(q clientwire.ExecutionStartRequest) ([]byte, error) {
 		q.Final = &protocol.StageMessage{Route: m.Route, Data: m.Data, Headers: withoutTrace(m.Headers)}
 	}
 	if job := q.OnEnd; job != nil {
-		q.OnEnd = &protocol.EndJob{Queue: job.Queue, Function: job.Function, Namespace: job.Namespace, Headers: withoutTrace(job.Headers)}
+		q.OnEnd = &protocol.EndJob{Queue: job.Queue, Function: job.Function, Namespace: job.Namespace, Headers: withoutTrace(job.Headers), Args: job.Args}
 	}
 	encoded, err := json.Marshal(q)
 	if len(encoded) > maxStoredRequest {
@@ -95,6 +96,9 @@ func parseStart(q *request) *start {
 		err = cmp.Or(err, checkDestinations(q.Sender, &s.input[i]))
 	}
 	s.refusal = cmp.Or(encodeErr, err, s.refusal)
+	if s.refusal == nil {
+		s.refusal = s.label()
+	}
 	membership := message.Membership{IsOutput: len(s.input) == 1}
 	if s.Final != nil {
 		membership = message.Membership{Join: message.OutermostJoin}
@@ -159,6 +163,7 @@ func (s *start) batch(id string) *staging.Start {
 // fill completes the record of an execution that has just been opened.
 func (s *start) fill(r *wire.ExecutionRecord) {
 	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.request.RerunOf
+	r.Labels, r.Correlation = s.inherited.Labels, s.inherited.Correlation
 	r.ResumableMs, r.RetentionMs, r.HasFinal = s.request.ResumableMs, s.request.RetentionMs, s.Final != nil
 	if s.Final != nil {
 		r.FinalRoute = scope.Template(s.Final.Route.Queue)

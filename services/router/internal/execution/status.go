@@ -143,6 +143,8 @@ func (rp *reporter) obstacle(name string, r *routeSnapshot) string {
 // addDetails adds r's settings, trace and timings to its status.
 func (rp *reporter) addDetails(s *protocol.ExecutionStatus, r *run) {
 	rp.retention.describe(s, r)
+	s.Labels, _ = protocol.ParseLabels(r.Labels) // the ingress has validated them
+	s.StateValue = r.StateValue
 	s.Deadline, s.RerunOf, s.TraceID, s.FinalRoute = timeOf(r.Deadline), r.RerunOf, r.TraceID, r.FinalRoute
 	if r.State == protocol.ExecutionCancelled {
 		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause

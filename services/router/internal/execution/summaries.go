@@ -106,6 +106,11 @@ func (s *summary) execution() string {
 	return string(id)
 }
 
+func (s *summary) labels() string {
+	_, labels := s.key.group.members.Content(s.key.id)
+	return string(labels)
+}
+
 // expiry is the time at which the id of an evicted summary is next considered for reuse.
 type expiry struct {
 	at  int64
@@ -159,7 +164,7 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 		s.keepsSkips, s.skipUsage = true, r.SkippedUsage
 		sh.withSkips.Set(key, position)
 	}
-	key.group.members.Put(r.id, nil, s)
+	key.group.members.Put(r.id, []byte(r.Labels), s)
 	sh.usage, ss.usage, ss.bytes, ss.isPruned = sh.usage.Add(usage), ss.usage.Add(usage), ss.bytes+usage.Memory, false
 	ss.update(r, now)
 }

@@ -68,7 +68,11 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	case wire.ActionDeadLetter:
 		d.RecordFailure(&meta)
 		meta.Reason, meta.Due = v.Reason, 0
+		if d.HasHandlerError() {
+			ac.Mover.loggedByWorker = e
+		}
 		done = ac.deadLetterWithPolicy(q, e, meta)
+		ac.Mover.loggedByWorker = nil
 	default: // requeue; also used for unknown actions
 		done = ac.Stores.Of(e).Return(e, meta)
 	}

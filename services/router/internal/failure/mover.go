@@ -33,9 +33,13 @@ type Mover struct {
 	// from a remote broker, and otherwise nil.
 	OnDeadLettered func(e *broker.Entry, remote *broker.Message, meta *broker.Meta)
 
-	handedOver bool                   // the entries that waited for the retry service were handed over
-	scheduling map[*broker.Entry]bool // the entries that their queues count in Scheduling
-	skipped    []func()               // calls of RefuseSkipped that wait for the DLQ shards
+	// Notices may be nil.
+	Notices *Notices
+
+	loggedByWorker *broker.Entry          // the entry that Actions is dead-lettering, if its worker knows that
+	handedOver     bool                   // the entries that waited for the retry service were handed over
+	scheduling     map[*broker.Entry]bool // the entries that their queues count in Scheduling
+	skipped        []func()               // calls of RefuseSkipped that wait for the DLQ shards
 }
 
 // DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
@@ -50,15 +54,30 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if !store.KeepsHistory() {
 		remote = store.Message(e)
 	}
-	isStaged := store.DeadLetter(e, meta)
-	if isStaged && remote != nil {
-		mv.traceRemoteDeadLetter(e, remote, &meta)
+	content := store.Message(e)
+	inStore := func() bool {
+		isStaged := store.DeadLetter(e, meta)
+		if isStaged && remote != nil {
+			mv.traceRemoteDeadLetter(e, remote, &meta)
+		}
+		return isStaged
 	}
-	isStaged = mv.countIf(isStaged || mv.Queues.Remote.HandOver(e, meta), e, ledger.DeadLettered)
-	if isStaged && mv.OnDeadLettered != nil {
+	var isStaged bool
+	if mv.Backlog.HasEndJob(e) { // only the ledger can store the dead letter together with the on_end job
+		isStaged = mv.Backlog.JobEnds.DeadLetter(e, &meta, func() bool { return mv.Queues.Remote.HandOver(e, meta) || inStore() })
+	} else {
+		isStaged = inStore() || mv.Queues.Remote.HandOver(e, meta)
+	}
+	if !mv.countIf(isStaged, e, ledger.DeadLettered) {
+		return mv.keep(e, meta)
+	}
+	if mv.OnDeadLettered != nil {
 		mv.OnDeadLettered(e, remote, &meta)
 	}
-	return isStaged || mv.keep(e, meta)
+	if mv.Notices != nil && e != mv.loggedByWorker {
+		mv.Notices.Add(e, content, &meta)
+	}
+	return true
 }
 
 // keep leaves a remote message that is too large for a dead letter unsettled, and delays it until an operator
@@ -129,6 +148,9 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 	store := mv.Stores.Of(e)
 	if e.Unique {
 		return store.Return(e, meta)
+	}
+	if stores.IsRemote(e) && mv.Backlog.HasEndJob(e) { // a broker deletes its delayed messages without naming them
+		return mv.Queues.Remote.HandOver(e, meta) || store.Return(e, meta)
 	}
 	if mv.prefersRetryService(e) {
 		return mv.Queues.Remote.HandOver(e, meta) || store.Retry(e, meta) || store.Return(e, meta)

@@ -34,7 +34,7 @@ func (mv *Mover) TraceRemoteDelay(e *broker.Entry) {
 func (mv *Mover) traceRemoteDeadLetter(e *broker.Entry, m *broker.Message, meta *broker.Meta) {
 	if mv.Tracer != nil && meta.Spans != "" {
 		mv.Tracer.RecordDeadLetter(meta.Spans, mv.Queues.Of(e).Destination(),
-			tracing.Message{ID: e.ID.String(), Size: len(m.Body), Attempt: meta.Attempt, Generation: meta.Generation},
+			tracing.Message{ID: e.ID.String(), Size: len(m.Body), Attempt: meta.Attempt, Generation: meta.Generation, Labels: m.Labels()},
 			time.Unix(0, meta.LastFailure), meta.Reason)
 	}
 }

@@ -41,6 +41,7 @@ func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 var publishOptionHeaders = []string{
 	protocol.HeaderDelayMs, protocol.HeaderDeliverAt, protocol.HeaderGroup, protocol.HeaderPriority,
 	protocol.HeaderTTL, protocol.HeaderExpiresAt, protocol.HeaderUniqueKey, protocol.HeaderUniqueReplace, clientwire.HeaderOnceKey,
+	protocol.HeaderLabels, protocol.HeaderOnEnd,
 }
 
 // checkCallHeaders refuses a call that sets a publish option, which would otherwise be ignored.

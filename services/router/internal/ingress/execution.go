@@ -3,11 +3,15 @@ package ingress
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"math"
+	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
@@ -22,6 +26,13 @@ func (in *Ingress) ParseFollowUps(execution string, data []byte) (all []publish.
 	for f, err := range frame.FollowUps(data) {
 		if err != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the frame is malformed: see Follow-ups in the protocol reference")
+		}
+		if f.Headers[clientwire.HeaderState] != nil {
+			if len(f.Body) > protocol.MaxStateBytes || !json.Valid(f.Body) || !utf8.Valid(f.Body) {
+				return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the state value of %d bytes is invalid: set JSON of at most %d bytes", len(f.Body), protocol.MaxStateBytes)
+			}
+			all = append(all, publish.Request{StateValue: bytes.Clone(f.Body), Needs: format.StateValues})
+			continue
 		}
 		if room -= f.Size(execution); room < 0 {
 			return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "only %d of them fit into one acknowledgment: emit a part, and a message that continues with the rest", len(all))

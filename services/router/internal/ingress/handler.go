@@ -149,13 +149,13 @@ func (h *handler) admit(m *nats.Msg, r *route, fill func(*request, PayloadLimit)
 			return err
 		}
 	}
-	return h.submit(r.target, *shard, p)
+	return h.submit(r.target, *shard, p, sender)
 }
 
 // identify returns the user who has sent m, after checking that it may use r's queue. It returns no user if none is named,
-// or if NATS or the gateway has made all checks. Those know neither an execution's owner nor an unnamed namespace.
+// or if NATS or the gateway has made all checks. Those know neither an execution's owner, an unnamed namespace nor an on_end job.
 func (h *handler) identify(m *nats.Msg, r *route) (user *wire.User, err error) {
-	if r.execution == "" && !r.mayHaveQueueNamespace() {
+	if r.execution == "" && !r.mayHaveQueueNamespace() && m.Header[protocol.HeaderOnEnd] == nil {
 		return user, nil
 	}
 	name := clientwire.UserOfInbox(m.Reply)
@@ -172,7 +172,7 @@ func (h *handler) identify(m *nats.Msg, r *route) (user *wire.User, err error) {
 }
 
 // submit completes the validation of p and submits it to its shard.
-func (h *handler) submit(t *target, shard Shard, p *request) error {
+func (h *handler) submit(t *target, shard Shard, p *request, sender *wire.User) error {
 	if h.canForward && !h.awaitLease(&h.lease, t, shard) { // on the non-public subjects, ShardEndpoints has already checked the lease
 		return publish.ErrNoLease
 	}
@@ -186,8 +186,13 @@ func (h *handler) submit(t *target, shard Shard, p *request) error {
 		}
 	}
 	p.startSpan(h.opts.Tracer)
-	p.computeSize()
-	err := shard.Submit(&p.Request)
+	var err error
+	if p.onEnd != nil { // after startSpan, because it continues the job's trace
+		err = h.attachEndJob(p, sender)
+	}
+	if p.computeSize(); err == nil {
+		err = shard.Submit(&p.Request)
+	}
 	if err != nil {
 		tracing.EndPublish(p.Span, "", err)
 	}

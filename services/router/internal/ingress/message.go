@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -23,8 +24,9 @@ import (
 type request struct {
 	publish.Request
 
-	*jobHeaders           // nil unless the publish is a job
-	queueNamespace string // replaces a job's default namespace, unless it is empty
+	*jobHeaders                     // nil unless the publish is a job
+	onEnd          *protocol.EndJob // nil unless the job has protocol.HeaderOnEnd
+	queueNamespace string           // replaces a job's default namespace, unless it is empty
 }
 
 // PayloadLimit holds the maximum payload sizes in bytes.
@@ -108,6 +110,9 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 	if err := protocol.CheckHeaders(h); err != nil {
 		return err
 	}
+	if err := cmp.Or(p.extractOnEnd(h), p.normalizeLabels(h)); err != nil {
+		return err
+	}
 	due, err := wire.ExtractSchedule(h, now)
 	if err != nil {
 		return err
@@ -141,6 +146,19 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 		p.Message.SetExpiry(expiry)
 	}
 	return nil
+}
+
+// normalizeLabels validates the labels in h, and replaces them with their canonical form.
+func (p *request) normalizeLabels(h nats.Header) error {
+	values := popHeader(h, protocol.HeaderLabels)
+	if values == nil {
+		return nil
+	}
+	labels, err := protocol.ParseLabels(values[0])
+	if len(labels) > 0 {
+		h[protocol.HeaderLabels], p.Needs = []string{labels.String()}, format.Labels
+	}
+	return err
 }
 
 // startSpan starts a span for a publish without trace context and stores its traceparent in the

@@ -2,12 +2,10 @@ package ingress
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
@@ -50,7 +48,7 @@ func (in *Ingress) ParseEnding(execution string, e clientwire.Ending) (parsed pu
 	}
 	if e.OnEnd != nil {
 		p := new(request)
-		if err := in.fillEndJob(p, execution, e.OnEnd); err != nil {
+		if err := in.fillEndJob(p, protocol.RunEnd{ID: execution}, e.OnEnd); err != nil {
 			return publish.Ending{}, invalidPart("on_end job", err)
 		}
 		parsed.OnEnd = &p.Request
@@ -62,35 +60,10 @@ func (in *Ingress) ParseEnding(execution string, e clientwire.Ending) (parsed pu
 	return parsed, nil
 }
 
-// fillEndJob validates a job with the only part of a protocol.RunEnd that is known in advance, so that a queue can group by it.
-func (in *Ingress) fillEndJob(p *request, execution string, job *protocol.EndJob) (err error) {
-	if job.Queue == "" || job.Function == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "it needs a named queue and a function: set both")
-	}
-	p.jobHeaders = &jobHeaders{function: []string{job.Function}}
-	if job.Namespace != "" && job.Namespace != protocol.DefaultNamespace {
-		p.namespace = []string{job.Namespace}
-	}
-	data, _ := json.Marshal(map[string]string{"id": execution}) //nolint:errchkjson // it has only strings
-	m := &nats.Msg{Header: headerOf(job.Headers), Data: data}
-	r := in.resolveNamedQueue(job.Queue)
-	if p.queueNamespace, err = in.namespaceOf(r); err != nil {
-		return err
-	}
-	if err := cmp.Or(p.validate(), p.fill(r, m, in.opts.MaxPayload), p.checkDeferrable()); err != nil {
-		return err
-	}
-	definition, err := in.opts.Definitions.Get(job.Queue)
-	if err != nil {
-		return err
-	}
-	return p.setJobOrdering(definition, new(filter.Document))
-}
-
 // checkDeferrable returns UNSUPPORTED if p has an option that cannot apply to a message which the shard stores later.
 func (p *request) checkDeferrable() error {
-	if p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.OnceKey != "" || p.Message.Expiry() != 0 {
-		return protocol.Errorf(protocol.CodeUnsupported, "a message that waits for others cannot have a delay, an expiry, a deduplication id, a unique key or a once key: remove the option")
+	if p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.OnceKey != "" || p.Message.Expiry() != 0 || p.onEnd != nil {
+		return protocol.Errorf(protocol.CodeUnsupported, "a message that waits for others cannot have a delay, an expiry, a deduplication id, a unique key, a once key or an on_end job: remove the option")
 	}
 	return nil
 }

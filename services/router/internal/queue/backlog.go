@@ -29,7 +29,8 @@ const (
 // ready entries ahead of delivery, and holds paused entries, which are delayed within the shard,
 // until they are due.
 type Backlog struct {
-	Clock *clock.Tick
+	JobEnds JobEnds // may be nil
+	Clock   *clock.Tick
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
 	Stores *stores.Set
@@ -311,16 +312,30 @@ func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	MarkSettled(e)
 	q.Refusals().forget(e)
 	bl.Queues.Shard.OnSettling(e, q, counter)
-	if counter == ledger.ExpiredUnstarted { // the caller counts the cause
-		counter = ledger.Discarded
-	}
 	if e.Unique && counter == ledger.Acknowledged {
 		bl.OnUniqueAcknowledged(e)
 	}
-	if !q.IsFIFO() {
-		bl.Stores.Of(e).Settle(e, counter)
-		return
+	isFIFO := q.IsFIFO()
+	if isFIFO {
+		q.MarkOutstanding(e)
 	}
-	q.MarkOutstanding(e)
-	bl.Stores.Of(e).SettleSync(e, counter)
+	if bl.HasEndJob(e) {
+		bl.JobEnds.Settle(e, counter, func() { bl.settleInStore(e, counter, isFIFO) })
+	} else {
+		bl.settleInStore(e, counter, isFIFO)
+	}
+}
+
+// HasEndJob reports whether e is a job with an on_end job.
+func (bl *Backlog) HasEndJob(e *broker.Entry) bool { return bl.JobEnds != nil && bl.JobEnds.Has(e) }
+
+func (bl *Backlog) settleInStore(e *broker.Entry, counter ledger.Counter, isFIFO bool) {
+	if counter == ledger.ExpiredUnstarted { // the caller counts the cause
+		counter = ledger.Discarded
+	}
+	if isFIFO {
+		bl.Stores.Of(e).SettleSync(e, counter)
+	} else {
+		bl.Stores.Of(e).Settle(e, counter)
+	}
 }

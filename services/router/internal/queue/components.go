@@ -49,6 +49,16 @@ type Expirer interface {
 	Expiry(e *broker.Entry) int64
 }
 
+// JobEnds stores the on_end jobs of jobs. *jobend.Reporter implements it.
+type JobEnds interface {
+	// Has reports whether e is a job with an on_end job. The other methods apply only to such entries.
+	Has(e *broker.Entry) bool
+	// Settle reports the end of e, and calls settle, possibly later, to remove e from its store.
+	Settle(e *broker.Entry, cause ledger.Counter, settle func())
+	// DeadLetter calls stage to dead-letter e, and reports the end of e if that returns true.
+	DeadLetter(e *broker.Entry, meta *broker.Meta, stage func() bool) bool
+}
+
 // Mover moves entries out of their queues. *failure.Mover implements it.
 type Mover interface {
 	// DeferUntilDue hands e over to the retry service or pauses it in the shard.

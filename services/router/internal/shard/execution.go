@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -52,7 +53,7 @@ func (sh *shard) wireExecutions() {
 		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, EndJobs: &sh.endJobs, Room: &sh.room, History: &sh.history, Stager: &sh.stager, Reader: &sh.reader,
 		Routes:   execution.RouteLimit{Max: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes))},
 		Services: execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
-		Parser:   sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
+		Parser:   sh.env.Parser, Quota: sh.env, Users: sh.env.Users, ProgressOf: sh.tracker.ProgressOf,
 	}
 	sh.executions.Connect()
 	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions, Joins: &sh.joins}
@@ -111,6 +112,9 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 	if err := sh.executions.CheckOwner(scope.ExecutionOf(r.Route.Queue), r.Sender); err != nil {
 		return err
 	}
+	if err := sh.executions.PassOnTo(r); err != nil {
+		return err
+	}
 	if r.Late != nil {
 		return sh.late.Admit(r)
 	}
@@ -127,6 +131,9 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 func (sh *shard) OnStaged(r *publish.Request) {
 	if r.Late != nil { // it does not run, so it neither resumes its execution nor needs queues on a broker
 		return
+	}
+	if r.Message.Headers[message.HeaderEndJob] != nil {
+		sh.jobEnds.NoteUse(r.Route.Queue)
 	}
 	var user string
 	if sh.env.Limits.PerUser { // otherwise a publisher chooses its own name

@@ -360,6 +360,13 @@ func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.Sh
 			return wire.ShardDefineReply{}, err
 		}
 	}
+	var discarded int64
+	if q.Purge && !q.Check {
+		var err error
+		if discarded, err = o.readJobsWithEnds(ctx, scope.JobsQueue(q.Queue)); err != nil {
+			return wire.ShardDefineReply{}, err
+		}
+	}
 	if !q.Check {
 		o.env.Definitions.Apply(q.Queue, q.Options, q.Revision)
 	}
@@ -372,11 +379,14 @@ func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.Sh
 		}
 	}
 	reply, err := o.countOrPurgeJobs(ctx, &q)
-	if err == nil {
+	if reply.Discarded += discarded; err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
 	if err == nil && q.Options == nil && !q.Check && q.Queue != protocol.DefaultQueue { // the default queue outlives its definition
-		err = o.Exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
+		err = o.Exec(ctx, func() {
+			o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue))
+			o.shard.jobEnds.Forget(scope.JobsQueue(q.Queue))
+		})
 	}
 	return reply, err
 }

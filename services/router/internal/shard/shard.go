@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/admin/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery/jobend"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
@@ -55,6 +56,7 @@ type shard struct {
 	room         room.Scheduler
 	signals      signal.Table
 	endJobs      endjob.Table
+	jobEnds      jobend.Reporter
 	onceKeys     staging.OnceKeys
 	items        item.Table
 	results      result.Table
@@ -88,6 +90,7 @@ type shard struct {
 	blocks      failure.Blocks
 	diversions  failure.Diversions
 	pausedAdmin failure.PausedAdmin
+	notices     failure.Notices
 
 	bindings topic.Bindings
 	orphans  topic.Orphans

@@ -62,6 +62,7 @@ func (sh *shard) newSteps() []step {
 		{run: sh.remote.Outbox.Tick, deadline: sh.remote.Outbox.NextDeadline, isRemote: true},
 		{run: sh.remote.Kept.Tick, deadline: sh.remote.Kept.NextDeadline, isRemote: true},
 		{run: sh.remote.Trimmer.Tick, deadline: sh.remote.Trimmer.NextDeadline, isRemote: true},
+		{run: sh.notices.Tick, deadline: sh.notices.NextDeadline},
 		{run: sh.quarantine.Tick, deadline: sh.quarantine.NextDeadline},
 
 		// Remove what has expired or was replaced, so that it is not delivered.

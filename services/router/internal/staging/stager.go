@@ -194,6 +194,11 @@ func (st *Stager) stage(p *Publication) error {
 	case len(st.Stores.Remotes) > 0 && st.Shard.LeaseState() != lease.Held:
 		return publish.ErrNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
+	if p.Needs != "" {
+		if err := st.Ledger.Require(p.Needs); err != nil {
+			return err
+		}
+	}
 	if p.Route.Topic != "" {
 		return st.stageTopic(p)
 	}

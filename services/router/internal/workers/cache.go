@@ -370,3 +370,15 @@ func (c *Cache) attached() []Shard {
 	defer c.mu.Unlock()
 	return slices.Collect(maps.Values(c.shards))
 }
+
+// OfApplication returns the id of a worker of an application that has been seen after the given time, or "".
+func (c *Cache) OfApplication(name string, after int64) (id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.workers {
+		if r.record.HasApplication && r.record.Namespace == name && r.worker.LastSeen.Load() > after {
+			id = max(id, r.worker.ID)
+		}
+	}
+	return id
+}

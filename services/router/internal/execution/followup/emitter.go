@@ -83,13 +83,15 @@ type line struct {
 type batch struct {
 	delivery.Ack
 	staging.FollowUps
-	messages    []*staging.Publication
-	joinResult  *join.Result // nil unless a result is needed and not empty
-	change      room.Change
-	memory      int64 // its part of Emitter.waiting
-	isStaged    bool  // the ledger has the follow-ups, and the settlement on a remote broker remains
-	isCommitted bool  // that settlement can begin
-	isDropped   bool  // see maxWaitingBytes
+	messages        []*staging.Publication
+	joinResult      *join.Result // nil unless a result is needed and not empty
+	stateValue      []byte       // nil unless the handler has set one
+	change          room.Change
+	memory          int64 // its part of Emitter.waiting
+	isStaged        bool  // the ledger has the follow-ups, and the settlement on a remote broker remains
+	isCommitted     bool  // that settlement can begin
+	isDropped       bool  // see maxWaitingBytes
+	addsCorrelation bool  // a follow-up has got the correlation id of the execution
 }
 
 // Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
@@ -164,8 +166,15 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 		return b, nil
 	}
 	requests, err := em.Parser.ParseFollowUps(scope.ExecutionOf(a.Queue.Name), frame)
+	record := em.Executions.ActiveRecord(scope.ExecutionOf(a.Queue.Name))
 	for i := range requests {
+		if value := requests[i].StateValue; value != nil {
+			b.stateValue, err = value, cmp.Or(err, em.Ledger.Require(requests[i].Needs))
+			continue
+		}
 		p := &staging.Publication{Request: requests[i]}
+		b.addsCorrelation = b.addsCorrelation || record.Correlation != "" && p.Message.Header(protocol.HeaderCorrelation) == ""
+		err = cmp.Or(err, execution.PassOn(record, &p.Request))
 		p.Message.Publisher, p.Message.Owner = publisher, owner
 		em.Joins.SetParent(&p.Message, a.Entry)
 		if err == nil {
@@ -314,6 +323,9 @@ func (em *Emitter) addMembers(b *batch) {
 // check returns the size of b's follow-ups and result in the ledger.
 func (em *Emitter) check(b *batch) (int, error) {
 	size := b.joinResult.Size()
+	if b.stateValue != nil {
+		size += ledger.MaxMetadataSize
+	}
 	for _, p := range b.messages {
 		n, err := em.checkFollowUp(p)
 		if err != nil {
@@ -322,7 +334,7 @@ func (em *Emitter) check(b *batch) (int, error) {
 		size += n
 	}
 	if limit := em.Ledger.MaxAtomicSize(); size > limit {
-		if b.omitParents() {
+		if b.omitParents() || em.omitCorrelation(b) {
 			return em.check(b)
 		}
 		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups and the result have %d bytes, and exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
@@ -348,6 +360,18 @@ func (b *batch) omitParents() (hadParents bool) {
 	return hadParents
 }
 
+// omitCorrelation is like omitParents for the correlation id of the execution.
+func (em *Emitter) omitCorrelation(b *batch) (hadID bool) {
+	hadID, b.addsCorrelation = b.addsCorrelation, false
+	id := em.Executions.ActiveRecord(scope.ExecutionOf(b.Queue.Name)).Correlation
+	for _, p := range b.messages {
+		if hadID && p.Message.Header(protocol.HeaderCorrelation) == id {
+			delete(p.Message.Headers, protocol.HeaderCorrelation)
+		}
+	}
+	return hadID
+}
+
 func (em *Emitter) committed(b *batch) { b.isCommitted, em.nextTick = true, 0 }
 
 // storeInLedger stages b's follow-ups, and reports whether it has settled b's message with them.
@@ -361,6 +385,9 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 		b.StoreResult()
 		if isDone {
 			b.Settle() // first, which frees the message's unique key for a follow-up
+		}
+		if b.stateValue != nil {
+			em.Executions.SetStateValue(b.Queue.Name, b.stateValue)
 		}
 		err := em.Joins.StoreResult(b.joinResult)
 		for _, p := range b.messages {

@@ -13,7 +13,8 @@ import (
 // discarded message counts as cancelled.
 func (t *Table) NoteCause(e *ledger.Entry, cause ledger.Counter) { t.noted, t.notedCause = e, cause }
 
-func (t *Table) causeOf(e *ledger.Entry, outcome ledger.Counter) ledger.Counter {
+// CauseOf returns the cause that NoteCause has recorded for e, or else outcome.
+func (t *Table) CauseOf(e *ledger.Entry, outcome ledger.Counter) ledger.Counter {
 	if e == t.noted && outcome == ledger.Discarded {
 		return t.notedCause
 	}
@@ -26,7 +27,7 @@ func isSuccess(outcome ledger.Counter) bool {
 
 // Leaving implements ledger.Observer. Failure is the default, so a new way to remove a message cannot cause a success.
 func (t *Table) Leaving(e *ledger.Entry, d ledger.Departure) {
-	d.Outcome = t.causeOf(e, d.Outcome)
+	d.Outcome = t.CauseOf(e, d.Outcome)
 	switch {
 	case e.RecordKind() == ledger.RecordNumbers:
 		t.numbers.forget(e)

@@ -187,7 +187,7 @@ func (rm *Remote) IsSuperseded(e *ledger.Entry, m *message.Message) bool {
 func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Counter, meta *message.Meta) {
 	t, pending := rm.table, rm.pendingOf(e, m)
 	var cause flags
-	if t.causeOf(e, outcome) == ledger.ExpiredUnstarted {
+	if t.CauseOf(e, outcome) == ledger.ExpiredUnstarted {
 		cause = flagExpired
 	}
 	switch {

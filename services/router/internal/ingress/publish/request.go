@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -41,6 +42,11 @@ type Request struct {
 	Wait    *Wait      // nil unless the message of a join waits for a signal
 	Late    *Late      // nil unless the publish has clientwire.HeaderLate
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
+
+	// Needs is a feature that the mesh's format level must allow, or "".
+	Needs format.Feature
+	// StateValue is set instead of a Route and a Message for a follow-up with clientwire.HeaderState.
+	StateValue []byte
 
 	// Sender is the user who publishes to an execution. It is nil for any other message, and if no user is named.
 	Sender *wire.User

@@ -45,6 +45,13 @@ const readJSON = (response) => response.json().catch(() => {
 
 export const get = async (path, query, signal) => readJSON(await request('GET', path, query, { signal }));
 
+/** Is like get, but keeps the digits of each large integer. Only JSON.stringify can show such a value. */
+export async function getExact(path, query, signal) {
+  const text = await (await request('GET', path, query, { signal })).text().catch(() => '');
+  const keep = (_, value, { source }) => (Number.isInteger(value) && !Number.isSafeInteger(value) ? JSON.rawJSON(source) : value);
+  return readJSON({ json: async () => JSON.parse(text, keep) });
+}
+
 /** Posts a body, which is an object or JSON text, and returns the parsed response. */
 export async function post(path, body, signal) {
   const options = body && { body: typeof body === 'string' ? body : JSON.stringify(body), headers: { 'Content-Type': 'application/json' } };

@@ -49,6 +49,10 @@ export const count = (n, tone = 'plain') => h(n ? `span.count.${tone}` : 'span.m
 
 export const executionLink = (id) => h('a', { href: href('executions', {}, id) }, id);
 
+/** Returns a link for each label, to the list on a page that it selects. */
+export const labelLinks = (page, labels = {}) =>
+  Object.entries(labels).map(([name, value]) => h('a.chip', { href: href(page, { label: `${name}=${value}` }) }, `${name}=${value}`));
+
 export const queueLink = (queue) => h('a', { href: href('queues', {}, queue) }, queueName(queue));
 
 /** Returns a link with the end of a message's ID. The start is a timestamp, which many messages share. */

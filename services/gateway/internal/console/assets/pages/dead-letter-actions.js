@@ -10,21 +10,24 @@ import { navigate } from '../lib/route.js';
 import { errorNotice, facts, field, notice } from '../lib/ui.js';
 
 /** Returns a selector as [name, value] pairs. */
-export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, since, until, filter, applications } = {}) {
+export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, label: pair, labels = {}, since, until, filter, applications } = {}) {
   const pairs = [
     ['Messages', ids && (ids.length === 1 ? ids[0] : `${ids.length} selected`)],
     ['Cause', cause && causeName(cause)], ['Queue', queue && queueName(queue)], ['Topic', topic], ['Execution', execution], ['Applications', applications?.join(', ')],
     ['Error contains', error], ['Payload contains', search], ['Failed since', since], ['Failed before', until],
+    ['Labels', pair ?? Object.entries(labels).map((entry) => entry.join('=')).join(', ')],
     ['Filter', filter && (typeof filter === 'string' ? filter : JSON.stringify(filter))],
   ].filter(([, value]) => value);
   return pairs.length ? pairs : [['Selection', 'All dead letters']];
 }
 
 /** Returns the body of a request that starts a task. */
-function taskRequest(kind, { filter, ...selector }, settings) {
+function taskRequest(kind, { filter, label: pair, ...selector }, settings) {
+  const [name, ...value] = pair?.split('=') ?? [];
+  if (pair) selector.labels = { [name]: value.join('=') };
   // The filter is passed as text, because parsing it would round large numbers.
   if (filter && !isJSON(filter)) throw new APIError('INVALID_ARGS', 'The filter is not valid JSON.');
-  const fields = [...Object.entries(selector).map(([name, value]) => `"${name}":${JSON.stringify(value)}`), ...(filter ? [`"filter":${filter}`] : [])];
+  const fields = [...Object.entries(selector).map(([key, wanted]) => `"${key}":${JSON.stringify(wanted)}`), ...(filter ? [`"filter":${filter}`] : [])];
   return `{${fields.length ? `"selector":{${fields}}` : '"all":true'},${JSON.stringify({ kind, ...settings }).slice(1)}`;
 }
 

@@ -6,7 +6,7 @@ import { abbreviate, executionOf, label, number, plural } from '../lib/format.js
 import { live } from '../lib/live.js';
 import { blobReference, compactJSON, decodeText, formatJSON, fromBase64, headersCard, isJSON, payloadCard, toBase64 } from '../lib/payload.js';
 import { href } from '../lib/route.js';
-import { action, button, card, errorNotice, executionLink, facts, field, messageLink, notice, pageHeader, queueLink, timestamp } from '../lib/ui.js';
+import { action, button, card, errorNotice, executionLink, facts, field, labelLinks, messageLink, notice, pageHeader, queueLink, timestamp } from '../lib/ui.js';
 import { exportDeadLetters, startTask } from './dead-letter-actions.js';
 import { traceLink } from './message.js';
 
@@ -62,6 +62,7 @@ const render = (l) => h('div.columns.with-aside', { 'data-key': l.edits ?? 0 },
       ['Execution', executionOf(l.queue) && executionLink(executionOf(l.queue))],
       ['Parent', l.parent_id && [l.parent_route, ' ', messageLink(l.parent_id)]],
       ['Function', l.function],
+      ['Labels', l.labels && h('span.badges', labelLinks('dead-letters', l.labels))],
       ['Reason', label(l.reason)],
       ['Attempts', number(l.attempts)],
       ['Redrives', l.generation > 0 && number(l.generation)],

@@ -11,7 +11,7 @@ import { table } from '../lib/table.js';
 import { action, badge, bar, button, card, emptyState, errorNotice, filterForm, incompleteNotice, messageLink, pageHeader, pager, queueLink, select, time } from '../lib/ui.js';
 import { exportDeadLetters, startTask } from './dead-letter-actions.js';
 
-const selectorFields = ['queue', 'topic', 'execution', 'cause', 'error', 'search', 'since', 'until', 'filter'];
+const selectorFields = ['queue', 'topic', 'execution', 'cause', 'error', 'search', 'label', 'since', 'until', 'filter'];
 const pageSize = 25;
 // With more causes than this, selecting one hides the others, so that its messages are in view.
 const maxCausesAboveMessages = 6;
@@ -24,7 +24,7 @@ export const noDeadLetters = (unavailableBrokers) =>
 export function deadLettersPage({ query, signal }) {
   const selector = Object.fromEntries(selectorFields.filter((name) => query[name]).map((name) => [name, query[name]]));
   const { cause, ...allCauses } = selector;
-  const readsPayloads = selector.search || selector.filter;
+  const readsPayloads = selector.search || selector.filter || selector.label;
   const messages = h('div.stack');
   const showMessages = (isUseful) => {
     if (isUseful && !messages.hasChildNodes()) messages.append(messagesCard({ selector, after: query.after, signal }));
@@ -67,6 +67,7 @@ function filters(query) {
     h('div.search', icon('search'), h('input', { type: 'search', name: 'search', id: 'search', value: query.search, placeholder: 'Search payloads and headers', 'aria-label': 'Search payloads and headers' })),
     input('error', 'Error contains'),
     !query.topic && !query.execution && input('queue', 'Queue'),
+    input('label', 'Label, as name=value'),
     input('filter', 'JSON filter'),
     select({ name: 'since', id: 'filter-since', 'aria-label': 'Time of failure' }, [['', 'Any time'], ...current, ...periods], query.since));
 }

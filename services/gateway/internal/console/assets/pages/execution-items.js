@@ -39,6 +39,19 @@ export function signalDialog({ execution }, awaited = '') {
   });
 }
 
+export const stateCard = (e) => 'state_value' in e && card({ title: 'State', note: 'The value that its handlers have last set.' },
+  h('pre.code', { tabindex: 0, role: 'group', 'aria-label': 'State' }, JSON.stringify(e.state_value, null, 2)));
+
+export const progressCard = (e) => e.progress && card({ title: 'Progress', note: 'What the running handlers have last reported.' }, table({
+  rows: e.progress,
+  key: (p) => p.message_id,
+  columns: [
+    { name: 'Stage', style: 'name', cell: (p) => p.route },
+    { name: 'Message', cell: (p) => messageLink(p.message_id) },
+    { name: 'Progress', style: 'main', cell: (p) => h('span.mono.clamp', JSON.stringify(p.value)) },
+  ],
+}));
+
 export function signalsCard(e) {
   if (!e.signals) return null;
   const note = e.signals.length < maxItems ? 'Each holds a message until it arrives or times out.' : `Only ${maxItems} waiting messages are shown.`;

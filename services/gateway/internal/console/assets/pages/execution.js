@@ -1,4 +1,4 @@
-import { get, post, session } from '../lib/api.js';
+import { getExact, post, session } from '../lib/api.js';
 import { addSample, rate } from '../lib/chart.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
@@ -8,8 +8,8 @@ import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { stageOrder } from '../lib/stages.js';
 import { numberColumn, table } from '../lib/table.js';
-import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
-import { failuresCard, joinsCard, signalDialog, signalsCard, untakenSignalsCard } from './execution-items.js';
+import { action, bar, card, count, emptyState, executionLink, field, labelLinks, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
+import { failuresCard, joinsCard, progressCard, signalDialog, signalsCard, stateCard, untakenSignalsCard } from './execution-items.js';
 import { payloadsView } from './execution-payloads.js';
 import { elapsed, executionBadges, hasExpired, pending, total } from './executions.js';
 import { traceLink } from './message.js';
@@ -30,13 +30,13 @@ export function executionPage({ id, signal }) {
   const showHeader = (e) => update(header, pageHeader({
     title: id,
     parent: { title: 'Executions', href: href('executions') },
-    description: e && h('span.badges', executionBadges(e), executionFacts(e)),
+    description: e && h('span.badges', executionBadges(e), labelLinks('executions', e.labels), executionFacts(e)),
     actions: e && [e.can_rerun && action('Rerun', () => rerun(e), { symbol: 'redrive', 'data-key': 'rerun' }), executionActions(e)],
   }));
   const payloads = payloadsView(signal);
   let samples = [];
   const load = async () => {
-    const e = { routes: [], ...await get(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
+    const e = { routes: [], ...await getExact(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
     const counters = Object.fromEntries([['', e.acknowledged], ...e.routes.map((r) => [r.route, r.acknowledged])]);
     samples = addSample(samples, { at: Date.now(), counters });
     await payloads.load(e);
@@ -51,7 +51,7 @@ export function executionPage({ id, signal }) {
     return [
       h('div.notices', executionNotices(e)),
       executionTiles(e, speed('')),
-      h('div.stack', signalsCard(e), untakenSignalsCard(e), failuresCard(e), joinsCard(e)),
+      h('div.stack', stateCard(e), progressCard(e), signalsCard(e), untakenSignalsCard(e), failuresCard(e), joinsCard(e)),
       payloads.element,
       stagesCard(e, speed, view.clientWidth - 2),
     ];

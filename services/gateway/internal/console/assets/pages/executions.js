@@ -5,7 +5,7 @@ import { icon } from '../lib/icons.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { table } from '../lib/table.js';
-import { badge, bar, count, deadLetterCount, emptyState, executionLink, filterForm, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
+import { badge, bar, count, deadLetterCount, emptyState, executionLink, filterForm, incompleteNotice, labelLinks, pageHeader, pager, time } from '../lib/ui.js';
 
 const pageSize = 50;
 const tones = { open: 'info', running: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
@@ -34,8 +34,10 @@ export const executionBadges = (e) => [
   e.partial_reason && h('span', { title: e.partial_reason }, badge('Counts uncertain', 'warn')),
 ];
 
+const awaitedBadges = (e) => [...new Set(e.signals?.map((s) => s.name))].map((name) => badge(`Awaits ${name}`));
+
 const columns = [
-  { name: 'Execution', style: 'name', cell: (e) => h('span.badges', executionLink(e.execution), executionBadges(e)) },
+  { name: 'Execution', style: 'name', cell: (e) => h('span.badges', executionLink(e.execution), executionBadges(e), awaitedBadges(e), labelLinks('executions', e.labels)) },
   { name: 'Application', style: 'minor', cell: (e) => e.application && h('a', { href: href('executions', { application: e.application }) }, e.application) },
   { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), executionTone(e))) },
   { name: 'Pending', style: 'number', cell: (e) => count(pending(e)) },
@@ -54,16 +56,16 @@ function openByID() {
   return h('form.search', { onsubmit }, icon('search'), input);
 }
 
-export function executionsPage({ query: { state = '', application, prefix, after }, signal }) {
-  const tab = (s) => h('a', { id: `state-${s}`, href: href('executions', { state: s, application, prefix }), 'aria-current': s === state && 'true' }, label(s || 'all'));
+export function executionsPage({ query: { state = '', application, prefix, label: wanted, after }, signal }) {
+  const tab = (s) => h('a', { id: `state-${s}`, href: href('executions', { state: s, application, prefix, label: wanted }), 'aria-current': s === state && 'true' }, label(s || 'all'));
   const input = (name, value, placeholder) => h('input', { id: `filter-${name}`, name, value, placeholder, 'aria-label': placeholder, autocomplete: 'off' });
-  const none = application || prefix ? 'No matching executions' : state ? `No ${state} executions` : 'No executions yet';
+  const none = application || prefix || wanted ? 'No matching executions' : state ? `No ${state} executions` : 'No executions yet';
   return [
     pageHeader({ title: 'Executions', description: 'An execution is one run of a pipeline. The newest runs come first.' }),
     h('div.filters', h('div.segments', { role: 'group', 'aria-label': 'State' }, ['', ...Object.keys(tones)].map(tab)), openByID()),
-    filterForm(input('application', application, 'Application'), input('prefix', prefix, 'ID prefix')),
+    filterForm(input('application', application, 'Application'), input('prefix', prefix, 'ID prefix'), input('label', wanted, 'Label, as name=value')),
     live(signal, {
-      load: () => get('/executions', { state, application, prefix, after, newest: true, limit: pageSize }, signal),
+      load: () => get('/executions', { state, application, prefix, label: wanted, after, newest: true, limit: pageSize }, signal),
       render: (page) => [incompleteNotice(page), h('section.card', table({
         rows: page.executions,
         key: (e) => e.execution,
