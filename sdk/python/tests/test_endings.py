@@ -94,19 +94,19 @@ class EndingsTest(unittest.TestCase):
             )
 
     def test_misuse_is_refused(self):
-        def extra(end: RunEnd, n: int = 0): ...
+        def extra(end: RunEnd, n: int): ...
 
         other, cursor, run = waybill.App("b", codec=PICKLE), mock.Mock(), app.execution("E")
         close, job = app.client.close_execution, waybill.Job("q", "default", "f")
         for text, call in (
-            ("exactly one parameter", lambda: ask.using(on_end=other.job()(extra))),
-            ("exactly one parameter", lambda: app.start([], on_end=other.job(name="f")(lambda: None))),
+            ("pass them to bind", lambda: ask.using(on_end=other.job()(extra))),
+            ("annotated with waybill.RunEnd", lambda: app.start([], on_end=other.job(name="f")(lambda: None))),
             ("lacks the group_field", lambda: ask.using(on_end=other.job(group_field="t")(finished.__wrapped__))),
             ("App.job", lambda: app.close_execution("E", on_end=ask)),
             ("on_end with a delay", lambda: ask.using(on_end=finished.using(delay=1))),
             ("one waybill.RunEnd", lambda: finished.enqueue("E")),
-            ("empty payload", lambda: close("E", on_end=waybill.Message(job, b"{}"))),
-            ("empty payload", lambda: close("E", on_end=waybill.Queue("E", "r"))),
+            ("not valid JSON", lambda: close("E", on_end=waybill.Message(job, b"{"))),
+            ("pass a waybill.Job", lambda: close("E", on_end=waybill.Queue("E", "r"))),
             ("a route of E", lambda: close("E", final=ask.message("F", ""))),
             ("App.close_execution", lambda: close("E", final=ask)),
             ("from 1 to one year", lambda: app.start([], resumable=0.5)),

@@ -49,6 +49,7 @@ export type {
   JoinStatus,
   RouteStatus,
   StageMessage,
+  StageProgress,
   WaitReason,
 } from "./client/execution-status.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
@@ -91,7 +92,16 @@ export {
   SnoozeError,
   WaybillError,
 } from "./wire/errors.js";
+export type { Labels } from "./wire/labels.js";
 export type { Logger } from "./wire/logger.js";
-export type { Destination, HeldOptions, Message, MessageOptions, Payload, SignalWaitOptions } from "./wire/message.js";
+export type {
+  Destination,
+  EndJob,
+  HeldOptions,
+  Message,
+  MessageOptions,
+  Payload,
+  SignalWaitOptions,
+} from "./wire/message.js";
 export { job, queue, topic } from "./wire/message.js";
 export { activeContext, withContext } from "./wire/tracing.js";

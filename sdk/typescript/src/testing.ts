@@ -25,6 +25,7 @@ import { limitOf, within } from "./wire/async.js";
 import { encodeWith } from "./wire/codec.js";
 import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
 import { type FollowUp, FollowUps, type SignalWait } from "./wire/follow-ups.js";
+import { encodeLabels, type Labels, labelsHeader, labelsRule } from "./wire/labels.js";
 import type { MessageOptions } from "./wire/message.js";
 import { variable } from "./wire/text.js";
 import * as is from "./wire/validate.js";
@@ -148,6 +149,7 @@ export interface RunHandlerOptions {
   /** The execution of a stage. The default is `test`. */
   execution?: string | undefined;
   headers?: Readonly<Record<string, string>> | undefined;
+  labels?: Labels | undefined;
   /** Aborts the handler's signal, as a cancellation would. */
   signal?: AbortSignal | undefined;
 }
@@ -177,6 +179,8 @@ export interface HandlerRun<R> {
   readonly signals: readonly Signaled[];
   /** The messages for topics, from the client of `App.client`. */
   readonly published: readonly Published[];
+  /** The last value of `setState`, if the handler has set one. */
+  readonly state?: unknown;
   /** Every reported value, without throttling. */
   readonly progress: readonly unknown[];
 }
@@ -196,8 +200,8 @@ export async function runHandler<I, R>(
   options: RunHandlerOptions = {},
 ): Promise<HandlerRun<R>> {
   const rules = { attempt: is.integer(1, 1e6), execution: is.name("execution"), headers: is.record, signal: is.signal };
-  is.checkOptions("runHandler", options, { ...rules, results: is.withMethods("entries", "of") });
-  const { attempt = 1, execution = "test", headers = {}, signal, results } = options;
+  is.checkOptions("runHandler", options, { ...rules, labels: labelsRule, results: is.withMethods("entries", "of") });
+  const { attempt = 1, execution = "test", headers = {}, labels, signal, results } = options;
   const { fullName, host, queue, result: codec } = declaration.spec;
   const isStage = queue.name.startsWith("*/");
   if (Boolean(results) !== Boolean(declaration.spec.results)) {
@@ -211,7 +215,7 @@ export async function runHandler<I, R>(
       token: "",
       id: randomUUID(),
       group: "",
-      headers,
+      headers: labels ? { ...headers, [labelsHeader]: encodeLabels(labels) } : headers,
       data: Buffer.from(declaration.encode(input)),
     },
     ...{ attempt, generation: 0, maxRetries: queue.options.maxRetries ?? 3, timeoutMs: 0, priority: 0 },
@@ -234,6 +238,7 @@ export async function runHandler<I, R>(
     });
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
     const run = { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
+    if (followUps?.state) Object.assign(run, { state: JSON.parse(Buffer.from(followUps.state).toString()) });
     // A test that compares the whole value need not list the kinds of calls that its handler does not make.
     for (const [name, value] of Object.entries(recording)) {
       Object.defineProperty(run, name, { value, enumerable: value.length > 0 });

@@ -10,7 +10,7 @@ from waybill._application._declared import Invocation, Middleware
 from waybill._application._job import JobHandler
 from waybill._application._queues import JobQueue
 from waybill._application._results import Results, ResultView
-from waybill._application._scope import current_delivery
+from waybill._application._scope import current_delivery, set_state
 from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions, WaitingStage
 from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
 from waybill._client._execution import (
@@ -23,6 +23,7 @@ from waybill._client._execution import (
     RouteStatus,
     RunEnd,
     StageMessage,
+    StageProgress,
 )
 from waybill._client._handle import (
     FailedAttempt,
@@ -118,6 +119,7 @@ __all__ = [
     "StageHandler",
     "StageMessage",
     "StageOptions",
+    "StageProgress",
     "StartOptions",
     "Starter",
     "SyncClient",
@@ -135,4 +137,5 @@ __all__ = [
     "current_delivery",
     "publish_tx",
     "publish_tx_async",
+    "set_state",
 ]

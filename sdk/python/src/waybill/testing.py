@@ -150,6 +150,8 @@ class Recording[R]:
     signals: list[Recorded] = dataclasses.field(default_factory=list)
     published: list[Recorded] = dataclasses.field(default_factory=list)
     """The messages for topics."""
+    state: Any = None
+    """The latest value of `set_state`."""
 
 
 class _Recorder:
@@ -229,6 +231,9 @@ class _RecordingDelivery(Delivery):
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         self._block.get().append(self._describe(route, data, options))
+
+    def _set_state(self, data: bytes) -> None:
+        self.recording.state = json.loads(data)
 
     @contextlib.contextmanager
     def _join(self, route: str, data: bytes, options: PublishOptions, signal: Signal | None = None) -> Iterator[None]:

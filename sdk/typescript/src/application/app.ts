@@ -85,6 +85,7 @@ const jobRules = {
   ...queueRules,
   ...handlerRules,
   queue: is.rule("the result of app.queue()", (v) => v instanceof JobQueue),
+  onEnd: rules.publish.onEnd,
 };
 
 type ResultsOption = Schema | true | undefined;
@@ -223,9 +224,9 @@ export class App {
    */
   externalJob<I = object, R = unknown, V = I>(
     name: string,
-    options: ExternalOptions<I, V, R> & Pick<JobOptions, "queue"> = {},
+    options: ExternalOptions<I, V, R> & Pick<JobOptions, "queue" | "onEnd"> = {},
   ): Job<InputOf<I, V>, R> {
-    is.checkOptions("externalJob", options, { ...valueRules, queue: jobRules.queue });
+    is.checkOptions("externalJob", options, { ...valueRules, queue: jobRules.queue, onEnd: jobRules.onEnd });
     return new Job(this.#declare("function", name, options, true), refuseExternal);
   }
 
@@ -380,7 +381,7 @@ export class App {
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue: shared, ...rest } = options;
-    const { setup, concurrency, results, ...queueOptions } = rest;
+    const { setup, concurrency, results, onEnd, ...queueOptions } = rest;
     if (queueOptions.onceField && results) {
       throw invalidArgs(`${quote(name)} has both onceField and results: a join cannot have a once key`);
     }
@@ -401,6 +402,7 @@ export class App {
       input: new ExactCodec("input", codec, schema),
       result: new ExactCodec("result", codec, resultSchema),
       isExternal,
+      onEnd,
       results,
       setup,
       concurrency,

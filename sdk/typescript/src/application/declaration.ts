@@ -10,6 +10,7 @@ import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
 import { invalidArgs, quote } from "../wire/errors.js";
 import {
   type Destination,
+  type EndJob,
   type HeldOptions,
   job,
   type Message,
@@ -20,6 +21,7 @@ import {
 import { checkOptions } from "../wire/validate.js";
 import { isReference } from "./blobs.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
+import { bindEnd } from "./ending.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import { checkReadsSignals, packInput, readResult, withResults } from "./payloads.js";
 import type { JobQueue } from "./queues.js";
@@ -60,6 +62,8 @@ export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOpti
 export interface JobOptions<S = unknown> extends JobQueueOptions, WorkerOptions<S>, Pick<StageOptions, "codec"> {
   /** A queue that this job shares with others, and which has the queue options. By default, the job has its own. */
   queue?: JobQueue | undefined;
+  /** The default of the message option `onEnd`, for this program's enqueues and schedules. */
+  onEnd?: MessageOptions["onEnd"];
 }
 
 /** The options of a job or stage that another program handles. They must match that program's. */
@@ -91,6 +95,8 @@ export interface JobContext<S = unknown> {
 /** Describes one attempt of a stage. */
 export interface StageContext<S = unknown, T = Results | undefined> extends JobContext<S> {
   readonly execution: string;
+  /** See `Delivery.setState`. */
+  readonly setState: (value: unknown) => void;
   /**
    * Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. The handler must
    * await the promises, timers and threads that call it.
@@ -248,6 +254,7 @@ export abstract class Declaration<I, R> {
       delivery,
       execution: delivery.execution as string,
       setProgress: (value) => delivery.setProgress(value),
+      setState: (value) => delivery.setState(value),
       emit: (stage, next, options = {}) => {
         const packed = packInput(stage.spec, stage.encode(next), "item", delivery.followUps.maxInlineBytes);
         delivery.followUps.add(stage.spec.fullName, packed, options);
@@ -281,6 +288,8 @@ export abstract class Declaration<I, R> {
 
 /** A job of an app. Create one with `App.job`. */
 export class Job<I, R> extends Declaration<I, R> {
+  #withoutArgs: EndJob | undefined;
+
   /**
    * Stores a job and resolves with its handle. The first call connects. A missing queue is created with the declared
    * options, and an existing one is never changed.
@@ -288,12 +297,26 @@ export class Job<I, R> extends Declaration<I, R> {
    * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.enqueue`.
    */
   async enqueue(input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
-    return this.publish(this.#destination(), input, options);
+    const { onEnd } = this.spec;
+    return this.publish(this.#destination(), input, onEnd && !options?.onEnd ? { ...options, onEnd } : options);
   }
 
   /** Returns a job for `publishMany` or `publishTx`. It throws as `encode` does. */
   message(input: I): Message {
-    return { to: this.#destination(), data: this.encode(input) };
+    const { onEnd } = this.spec;
+    return { to: this.#destination(), data: this.encode(input), ...(onEnd && { onEnd }) };
+  }
+
+  /**
+   * Returns this job with the `args` of its `RunEnd`, for the option `onEnd`. They may have 32 KiB for a run and 4 KiB for
+   * a job, and never go to the blob store.
+   *
+   * @throws INVALID_ARGS unless the job has the schema `RunEnd`, or `RunEnd.with(schema)` for a schema that accepts them.
+   */
+  bind(...[args]: I extends { args: infer A } ? [args: A] : [args?: unknown]): EndJob {
+    if (args !== undefined) return bindEnd(this, args);
+    this.#withoutArgs ??= bindEnd(this, undefined);
+    return this.#withoutArgs;
   }
 
   override encode(input: I): Uint8Array {

@@ -3,7 +3,7 @@
 import type { Link } from "../client/client.js";
 import type { QueueOptions } from "../client/queue-options.js";
 import type { Logger } from "../wire/logger.js";
-import type { DeclaredQueue } from "../wire/message.js";
+import type { DeclaredQueue, MessageOptions } from "../wire/message.js";
 import type { Tracing } from "../wire/tracing.js";
 import type { Blobs } from "./blobs.js";
 import type { ExactCodec } from "./exact-codec.js";
@@ -35,5 +35,6 @@ export interface Spec extends WorkerOptions {
   readonly result: ExactCodec;
   /** Whether another program has the handler. */
   readonly isExternal: boolean;
+  readonly onEnd: MessageOptions["onEnd"];
   readonly results: Schema | true | undefined;
 }

@@ -4,6 +4,7 @@ import { closeTx, insertRequest, type Transaction } from "../client/transaction.
 import { limitOf } from "../wire/async.js";
 import { invalidArgs, WaybillError } from "../wire/errors.js";
 import { sizeOf } from "../wire/follow-ups.js";
+import { type Labels, labelsRule } from "../wire/labels.js";
 import { headerRecord } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
 import { maxInlineAfter, sizeRemedy, uploadBlobs } from "../wire/packed.js";
@@ -26,6 +27,8 @@ export interface StartTxOptions<R = unknown> extends EndingOptions<R>, Pick<Reru
   resumableMs?: number | undefined;
   /** How long the id, input and result are kept after the end, in milliseconds. The default is 24 hours. */
   retentionMs?: number | undefined;
+  /** They reach each message, log record, span and dead letter of the run, and select it in listings. */
+  labels?: Labels | undefined;
 }
 
 /** The options of a new run, whose result has the type R. `timeoutMs` limits only the request. */
@@ -40,6 +43,7 @@ const startTxRules: is.Rules<StartTxOptions> = {
   deadlineMs: is.duration,
   resumableMs: is.integer(1000, is.maxScheduleMs),
   retentionMs: is.duration,
+  labels: labelsRule,
 };
 
 /** @internal Implements `App.start`. */
@@ -126,6 +130,7 @@ function planStart<R>(host: Host, inputs: readonly BoundStage[], options: StartT
       deadline_ms: options.deadlineMs,
       resumable_ms: options.resumableMs,
       retention_ms: options.retentionMs,
+      labels: options.labels,
     };
     return { request, items, messages: [...items, ...messages] };
   };

@@ -11,7 +11,7 @@ import { clientClosed, errorText, invalidArgs, quote, WaybillError } from "../wi
 import { FollowUps } from "../wire/follow-ups.js";
 import { defaultLogger } from "../wire/logger.js";
 import type { DeclaredQueue, Message, MessageOptions, Payload } from "../wire/message.js";
-import { type Destination, encodeHeaders, job, packPayload } from "../wire/message.js";
+import { type Destination, encodeHeaders, endQueueOf, job, packPayload } from "../wire/message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
 import { type Packed, uploadBlobs } from "../wire/packed.js";
 import { isDenied, requestService } from "../wire/request.js";
@@ -541,7 +541,7 @@ export class Client {
   #declareAndPublish(to: Destination, packed: Packed, options: PublishOptions): Promise<Receipt> {
     if (!to.declaredQueue) return this.#publish(to, packed, options, options);
     const send = (timeoutMs: number) => this.#publish(to, packed, options, { timeoutMs, signal: options.signal });
-    return this.#declarer.publish(to.declaredQueue, this.#limitOf(options), send);
+    return this.#declarer.publish(to.declaredQueue, this.#limitOf(options), send, endQueueOf(options.onEnd));
   }
 
   #publish(
@@ -596,8 +596,15 @@ function packBatchMessage(message: Message): BatchEntry {
   }
 }
 
-function declaredQueuesOf(messages: readonly { to: Destination }[]): Set<DeclaredQueue> {
-  return new Set(messages.flatMap((message) => message?.to?.declaredQueue ?? []));
+function declaredQueuesOf(messages: readonly Pick<Message, "to" | "onEnd">[]): Set<DeclaredQueue> {
+  const queues = new Set<DeclaredQueue>();
+  for (const message of messages) {
+    const { to, onEnd } = message ?? {}; // an invalid message fails by itself
+    if (to?.declaredQueue) queues.add(to.declaredQueue);
+    const endQueue = endQueueOf(onEnd);
+    if (endQueue) queues.add(endQueue);
+  }
+  return queues;
 }
 
 function functionName(namespace: string, id: string): FunctionName {

@@ -6,6 +6,7 @@ import { queuePrefix } from "../wire/names.js";
 import { endProcess, type Subscriber, type Tracing, withContext } from "../wire/tracing.js";
 import { maxTimerMs } from "../wire/validate.js";
 import { Capacity } from "./capacity.js";
+import { logDeadLetter } from "./dead-letter-log.js";
 import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import type { PublishLate } from "./late-emits.js";
@@ -284,11 +285,16 @@ export class Consumer {
   #logFailure(attempt: Attempt, { outcome, text }: Settlement): void {
     const { log } = this.runtime.connection;
     const fields = { ...attempt.logFields(), outcome };
-    if (outcome === "failed") log.warn("handler failed", { ...fields, ...splitStack(text) });
+    const { attempt: number, maxRetries } = attempt.wire;
+    const isLast = outcome === "rejected" || (maxRetries > 0 && number >= maxRetries);
     // The cause of a rejection can quote the payload, as that of Delivery.json does.
-    else if (outcome === "rejected") log.warn("handler failed", { ...fields, error: splitStack(text).error });
-    else if (outcome === "incompatible") this.#logHandBack({ ...fields, error: text });
-    else log.debug("delivery not acknowledged", { ...fields, error: splitStack(text).error });
+    const failure = splitStack(outcome === "rejected" ? (text.split("\ncaused by ")[0] as string) : text);
+    if (outcome === "incompatible") this.#logHandBack({ ...fields, error: text });
+    else if (outcome !== "failed" && outcome !== "rejected")
+      log.debug("delivery not acknowledged", { ...fields, error: failure.error });
+    // The mesh sends the notice of a timeout.
+    else if (isLast && !attempt.isOverdue && !attempt.isRevoked) logDeadLetter(log, fields, failure);
+    else log.warn("handler failed", { ...fields, ...failure });
   }
 
   #logHandBack(fields: Record<string, unknown>): void {

@@ -20,10 +20,10 @@ export class Declarer {
   constructor(private readonly connection: Connection) {}
 
   /**
-   * Calls send, and declares the queue if necessary. Until the queue is known to exist, one publish is sent alone.
-   * Otherwise a later message could overtake one that has to be sent again.
+   * Calls send, and if necessary declares the queue and that of the message's end job. Until the queue is known to exist,
+   * one publish is sent alone. Otherwise a later message could overtake one that has to be sent again.
    */
-  async publish(queue: DeclaredQueue, limit: Limit, send: Send): Promise<Receipt> {
+  async publish(queue: DeclaredQueue, limit: Limit, send: Send, endQueue?: DeclaredQueue): Promise<Receipt> {
     const waiting = this.#waiting.get(queue.name);
     const isFirst = !waiting && !this.#declared.has(queue.name);
     if (isFirst) this.#waiting.set(queue.name, []);
@@ -31,7 +31,7 @@ export class Declarer {
     try {
       // A publish that need not wait also yields, so that it follows those that have just been released.
       await (waiting && waitForTurn(waiting, queue, limit));
-      return await this.#send(queue, limit, send);
+      return await this.#send(queue, limit, send, endQueue);
     } finally {
       if (isFirst) this.#release(queue);
       if (--this.#pending === 0) this.#idle?.resolve();
@@ -61,7 +61,7 @@ export class Declarer {
     return this.#idle?.promise;
   }
 
-  async #send(queue: DeclaredQueue, limit: Limit, send: Send): Promise<Receipt> {
+  async #send(queue: DeclaredQueue, limit: Limit, send: Send, endQueue: DeclaredQueue | undefined): Promise<Receipt> {
     try {
       const receipt = await send(remainingMs(limit));
       this.#declared.add(queue.name);
@@ -69,8 +69,10 @@ export class Declarer {
     } catch (error) {
       if (!hasCode(error, "NOT_FOUND")) throw error;
     }
-    this.forget(queue);
-    await this.declare(queue, limit);
+    for (const missing of endQueue ? [queue, endQueue] : [queue]) {
+      this.forget(missing);
+      await this.declare(missing, limit);
+    }
     return send(remainingMs(limit));
   }
 

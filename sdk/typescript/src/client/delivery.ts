@@ -3,6 +3,7 @@ import { encodeWith, nativeCodec } from "../wire/codec.js";
 import {
   errorText,
   HandlerAbortError,
+  invalidArgs,
   RejectError,
   RetryAfterError,
   SnoozeError,
@@ -11,11 +12,13 @@ import {
 import { failureText } from "../wire/failure.js";
 import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
+import { decodeLabels, type Labels, labelsHeader } from "../wire/labels.js";
 import { encodePayload, type MessageOptions, type Payload } from "../wire/message.js";
 import { extract, traceIdOf } from "../wire/tracing.js";
 import { maxScheduleMs } from "../wire/validate.js";
 
 const maxProgressBytes = 4 << 10;
+const maxStateBytes = 1 << 10;
 const transferMarginMs = 1000; // the most time before the attempt's timeout at which it stops waiting for a blob store
 const minTransferMs = 5000;
 
@@ -45,6 +48,8 @@ export interface Delivery {
   readonly expiresAt: Date | undefined;
   /** The publisher's headers. Names are case-sensitive. */
   readonly headers: Readonly<Record<string, string>>;
+  /** The labels of the message or of its run. */
+  readonly labels: Labels;
   /** The payload. It shares memory with other deliveries, so copy it if you keep it after the handler has ended. */
   readonly data: Uint8Array;
   /** Aborts with a {@link HandlerAbortError} on timeout, shutdown, revocation or cancellation. */
@@ -74,6 +79,14 @@ export interface Delivery {
    * @throws INVALID_ARGS if the value has no JSON encoding, and PAYLOAD_TOO_LARGE above 4 KiB.
    */
   setProgress(value: unknown): void;
+  /**
+   * Makes a JSON value the `stateValue` in the status of the run, if and only if this attempt succeeds. It replaces the
+   * previous value, so of concurrent handlers the last to finish decides.
+   *
+   * @throws PAYLOAD_TOO_LARGE above 1 KiB, UNSUPPORTED for a job or topic message, and INVALID_ARGS if the value has no
+   * JSON encoding or the handler has ended.
+   */
+  setState(value: unknown): void;
 }
 
 /**
@@ -116,6 +129,7 @@ export function deliveryFields(
     message_id: wire.id,
     attempt: wire.attempt,
     ...(traceId && { trace_id: traceId }),
+    ...decodeLabels(wire.headers[labelsHeader], "label."),
   };
 }
 
@@ -200,6 +214,10 @@ export class ReceivedDelivery implements Delivery {
     return this.#headers;
   }
 
+  get labels(): Labels {
+    return decodeLabels(this.#wireHeaders[labelsHeader]);
+  }
+
   get signal(): AbortSignal {
     return this.#abort.signal;
   }
@@ -232,7 +250,14 @@ export class ReceivedDelivery implements Delivery {
   }
 
   setProgress(value: unknown): void {
-    this.#reportProgress(encodeProgress(value));
+    this.#reportProgress(encodeLimited("progress", value, maxProgressBytes).toString());
+  }
+
+  setState(value: unknown): void {
+    const followUps = this.#followUps;
+    if (!followUps) throw new WaybillError("UNSUPPORTED", "only a stage can set a state: use setProgress in a job");
+    if (followUps.hasEnded) throw invalidArgs("the handler has ended, so the state was not set: await what sets it");
+    followUps.state = encodeLimited("state", value, maxStateBytes);
   }
 
   text(): string {
@@ -248,12 +273,11 @@ export class ReceivedDelivery implements Delivery {
   }
 }
 
-/** Returns a progress value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
-function encodeProgress(value: unknown): string {
-  const json = encodeWith(nativeCodec, "the progress", value);
-  const size = json.length;
-  if (size <= maxProgressBytes) return Buffer.from(json).toString();
-  const detail = `the progress of ${size} bytes exceeds the limit of ${maxProgressBytes}: report a summary`;
+/** Returns a value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
+function encodeLimited(what: string, value: unknown, maxBytes: number): Buffer {
+  const json = encodeWith(nativeCodec, `the ${what}`, value);
+  if (json.length <= maxBytes) return Buffer.from(json);
+  const detail = `the ${what} of ${json.length} bytes exceeds the limit of ${maxBytes}: report a summary`;
   throw new WaybillError("PAYLOAD_TOO_LARGE", detail);
 }
 

@@ -90,12 +90,24 @@ export interface StageMessage {
   readonly headers: Readonly<Record<string, string>>;
 }
 
+/** The latest progress that a running handler of a run has reported. */
+export interface StageProgress {
+  readonly route: string;
+  readonly messageId: string;
+  readonly value: unknown;
+}
+
 /** The progress of an execution, or its summary once it has ended. */
 export interface ExecutionStatus extends ExecutionCounts {
   readonly execution: string;
   /** The application that owns the execution: the text before the first dot of its first route, if there is one. */
   readonly application: string | undefined;
   readonly state: ExecutionState;
+  readonly labels: Readonly<Record<string, string>>;
+  /** The JSON value that the run's handlers have last set with `setState`. */
+  readonly stateValue: unknown;
+  /** Up to 10 running handlers that have reported progress, oldest first. */
+  readonly progress: readonly StageProgress[];
   /** Whether the execution has ended, or is open and idle. Counts of zero do not imply it. */
   readonly finished: boolean;
   /** Set if the execution has failed or was cancelled. */
@@ -178,6 +190,9 @@ type WireItem<T> = Partial<T> & { route: string; message_id?: string };
 
 interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "state" | "finished"> {
   application?: string;
+  labels?: Record<string, string>;
+  state_value?: unknown;
+  progress?: { route: string; message_id: string; value: unknown }[];
   paused?: boolean;
   abandoned?: boolean;
   deletion_pending?: boolean;
@@ -263,6 +278,9 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     execution: wire.execution,
     application: wire.application,
     state: wire.state,
+    labels: wire.labels ?? {},
+    stateValue: wire.state_value,
+    progress: (wire.progress ?? []).map(({ route, message_id: messageId, value }) => ({ route, messageId, value })),
     finished: wire.finished,
     paused: wire.paused ?? false,
     abandoned: wire.abandoned ?? false,

@@ -2,7 +2,7 @@ import { headers as newHeaders } from "@nats-io/transport-node";
 import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
-import { destinationRule, headerRecord, heldRules, packPayload } from "../wire/message.js";
+import { destinationRule, type EndJob, encodeEndJob, headerRecord, heldRules, packPayload } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
 import { decodeReply, exchange, requestService } from "../wire/request.js";
 import { checkOptions, signalName } from "../wire/validate.js";
@@ -36,13 +36,8 @@ function packFinal(execution: string, message: NonNullable<CloseExecutionOptions
   return { ...packed, to, wire: { route: to.name.slice(prefix.length), data, headers: headerRecord(to, message) } };
 }
 
-function packEndJob(message: NonNullable<CloseExecutionOptions["onEnd"]>) {
-  checkOptions("onEnd", message, { ...heldRules, to: destinationRule });
-  const { to } = message;
-  if (!to?.functionId) throw invalidArgs("invalid destination for onEnd: pass { to: job(queue, namespace, function) }");
-  const { "Waybill-Function": functionId, ...headers } = headerRecord(to, message);
-  const [, namespace, ...name] = to.path.split(".");
-  return { to, data: new Uint8Array(), wire: { queue: name.join("."), namespace, function: functionId, headers } };
+function packEndJob(endJob: EndJob) {
+  return { wire: encodeEndJob(endJob, headerRecord), to: endJob.to, data: new Uint8Array() };
 }
 
 /** @internal Sends a signal whose value is encoded as JSON, and repeats the request during an outage. */

@@ -2,8 +2,16 @@
 
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import { errorText, RejectError, truncate } from "../wire/errors.js";
-import { encodeFollowUps, type FollowUp, FollowUps, handlerEnded, maxAttachedBytes } from "../wire/follow-ups.js";
+import {
+  appendState,
+  encodeFollowUps,
+  type FollowUp,
+  FollowUps,
+  handlerEnded,
+  maxAttachedBytes,
+} from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
+import { labelsHeader } from "../wire/labels.js";
 import type { Logger } from "../wire/logger.js";
 import { encodePayload, type Payload } from "../wire/message.js";
 import { BlobReadError, maxInlineBytes, type Packed, uploadBlobs } from "../wire/packed.js";
@@ -85,7 +93,10 @@ export function invoke(
 ): Promise<Settlement> {
   const { origin, wire, maxPayload } = invocation;
   const { route, execution = wire.execution } = origin;
-  const emitted = route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
+  const emitted =
+    route && execution
+      ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit, wire.headers[labelsHeader])
+      : undefined;
   const delivery = new ReceivedDelivery(origin, wire, control.abort, emitted, control.reportProgress);
   const { handler } = target;
   const fail = (error: unknown): Settlement => {
@@ -105,8 +116,9 @@ export function invoke(
   };
   const acknowledge = (output: unknown) => {
     const messages = emitted?.end(onLateEmit) ?? [];
-    if (messages.length === 0 && output === undefined) return acknowledged;
-    const followUps = messages.length > 0 ? encodeFollowUps(messages) : "";
+    if (messages.length === 0 && output === undefined && !emitted?.state) return acknowledged;
+    let followUps = messages.length > 0 ? encodeFollowUps(messages) : "";
+    if (emitted?.state) followUps = appendState(followUps, route as string, emitted.state);
     const room = maxAttachedBytes(maxPayload) - followUps.length;
     let result: Packed | undefined;
     let settlement = output === undefined ? acknowledged : resultOmitted;

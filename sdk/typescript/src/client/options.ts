@@ -7,6 +7,7 @@ import type { Logger } from "../wire/logger.js";
 import {
   type Destination,
   destinationRule,
+  type EndJob,
   type HeldOptions,
   type MessageOptions,
   messageRules,
@@ -42,7 +43,7 @@ export interface CloseExecutionOptions extends RequestOptions {
   /** The final stage: a message for a route of the execution. It runs when all others have succeeded or were skipped. */
   final?: (HeldOptions & { to: Destination; data: Payload }) | undefined;
   /** A job that the mesh stores each time the execution succeeds, fails or is cancelled. Its payload is a `RunEnd`. */
-  onEnd?: (HeldOptions & { to: Destination }) | undefined;
+  onEnd?: EndJob | undefined;
 }
 
 export interface StopOptions {

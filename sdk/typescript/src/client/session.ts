@@ -8,6 +8,7 @@ import { decodeDeliveries } from "../wire/frames.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "../wire/request.js";
 import type { Tracing } from "../wire/tracing.js";
 import type { Consumer, Executor, Runtime } from "./consumer.js";
+import { logNotice } from "./dead-letter-log.js";
 import { Line } from "./line.js";
 import { LoopMonitor } from "./loop-monitor.js";
 import { Revalidator } from "./revalidator.js";
@@ -199,6 +200,7 @@ export class Session implements Runtime {
       this.tracker.resend(shard, tokens);
     });
     serve("warn", (msg) => this.#warn(msg.string()));
+    serve("dead-letter", (msg) => logNotice(connection.log, msg.json()));
     serve("cancel", (msg) => this.#onCancelSignal(msg));
     let checkedAt = performance.now();
     this.#checkTimer = setInterval(() => {

@@ -2,6 +2,7 @@
 
 import { invalidArgs, WaybillError } from "./errors.js";
 import { appendFollowUp } from "./frames.js";
+import { labelsHeader } from "./labels.js";
 import type { Destination, HeldOptions, MessageOptions, SignalWaitOptions } from "./message.js";
 import { checkHeldOptions, headerRecord, heldRules, messageRules, queue } from "./message.js";
 import { queuePrefix } from "./names.js";
@@ -92,9 +93,17 @@ export function encodeFollowUps(followUps: readonly FollowUp[]): string {
   return frame;
 }
 
+/** Returns a frame of follow-ups with the entry that sets the state value, for a delivery from this route. */
+export function appendState(frame: string, route: string, state: Uint8Array): string {
+  return appendFollowUp(frame, route, [["Waybill-State", "true"]], Buffer.from(state));
+}
+
 /** Buffers the messages that one attempt emits, and links its immediate publishes to its delivery. */
 export class FollowUps {
+  /** The JSON value that becomes the state value of the execution. */
+  state: Uint8Array | undefined;
   readonly #limit: number;
+  readonly #labelBytes: number; // the mesh adds their header to each follow-up
   #accepted: FollowUp[] = [];
   #size = 0;
   #hasEnded = false;
@@ -107,8 +116,10 @@ export class FollowUps {
     private readonly token: string,
     maxPayload: number,
     private readonly payloadLimit = defaultPayloadLimit,
+    labels?: string,
   ) {
     this.#limit = maxAttachedBytes(maxPayload);
+    this.#labelBytes = labels ? headerOverhead + labelsHeader.length + labels.length : 0;
   }
 
   /** Returns the token of the calling handler's delivery, if it is running and to is a route of its execution. */
@@ -198,7 +209,7 @@ export class FollowUps {
     const join = enclosing?.owner === this ? enclosing.held : undefined;
     // An error thrown here would reach an event emitter instead of the handler, so end throws it.
     if (!join && this.#runningBlocks > 0 && current.getStore() !== this) this.#strayRoute ??= route;
-    let size = sizeOf(this.execution, route, data, headers);
+    let size = sizeOf(this.execution, route, data, headers) + this.#labelBytes;
     if (join) size += maxJoinHeaderBytes;
     if (block) size += maxJoinHeaderBytes;
     if (!this.#hasEnded && this.#size + size > this.#limit) {

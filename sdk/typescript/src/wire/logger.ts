@@ -8,7 +8,10 @@ export interface Logger {
 
 /** Returns a record as one line. It escapes control characters, with which a payload could forge lines or drive a terminal. */
 export function logLine(message: string, fields: object): string {
-  const json = JSON.stringify(fields, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value));
+  const json = JSON.stringify(fields, (name, value: unknown) => {
+    if (name === "err" && value instanceof Error) return undefined; // the fields error and stack have its text
+    return typeof value === "bigint" ? String(value) : value;
+  });
   const escaped = (char: string) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`;
   return `waybill: ${message} ${json}`.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}]/gu, escaped);
 }

@@ -1,5 +1,6 @@
 import { type MsgHdrs, headers as newHeaders } from "@nats-io/transport-node";
-import { invalidArgs, quote, WaybillError } from "./errors.js";
+import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import { encodeLabels, type Labels, labelsHeader, labelsRule } from "./labels.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import type { Packed, Role } from "./packed.js";
 import { brand } from "./shared.js";
@@ -109,6 +110,19 @@ export interface MessageOptions {
   priority?: number | undefined;
   /** For jobs only: an id of at most 256 bytes that is delivered with the job. */
   jobReceipt?: string | undefined;
+  /** They reach the message's logs, spans and dead letter. Those of a run's first message become the labels of the run. */
+  labels?: Labels | undefined;
+  /**
+   * For jobs only: another job of the application, or the result of its `bind`. It is stored when this job succeeds,
+   * becomes a dead letter, expires or is cancelled, and takes a `RunEnd` with up to 4 KiB of arguments.
+   */
+  onEnd?: EndJob | { bind: () => EndJob } | undefined;
+}
+
+/** A job that the mesh stores at an outcome. Its payload is a `RunEnd`, which has the JSON value `args`. */
+export interface EndJob extends HeldOptions {
+  to: Destination;
+  args?: unknown;
 }
 
 /** A message for `Client.publishMany`. */
@@ -141,11 +155,17 @@ export const messageRules: is.Rules<MessageOptions> = {
   group: is.text,
   priority: is.integer(0, 255),
   jobReceipt: is.text,
+  labels: labelsRule,
+  onEnd: is.rule(
+    "a job of an app, or the result of its bind()",
+    (v) => "to" in Object(v) || ("enqueue" in Object(v) && !("start" in Object(v))),
+  ),
 };
 
 export const destinationRule = is.rule("the result of queue(), topic() or job()", (v) => v instanceof Destination);
 
 const maxHeaderBytes = 64 << 10;
+const maxEndJobBytes = 4 << 10;
 
 export function encodePayload(data: Payload): Uint8Array {
   if (data instanceof Uint8Array) return data;
@@ -179,6 +199,41 @@ export interface SignalWaitOptions extends HeldOptions {
 
 export function checkHeldOptions(options: HeldOptions): void {
   is.checkOptions("a stage that waits for other messages", options, heldRules);
+}
+
+/** @internal Returns the job that a valid option onEnd names. */
+export function endJobOf(option: NonNullable<MessageOptions["onEnd"]>): EndJob {
+  return "to" in option ? option : option.bind();
+}
+
+/** @internal Returns the queue that a producer creates for an option onEnd, which need not be valid. */
+export function endQueueOf(option: unknown): DeclaredQueue | undefined {
+  const { to, spec } = (option ?? {}) as { to?: Destination; spec?: { queue: DeclaredQueue } };
+  return to?.declaredQueue ?? spec?.queue;
+}
+
+/** @internal Validates an end job, and returns its wire form. */
+export function encodeEndJob(endJob: EndJob, encode: typeof headerRecord) {
+  is.checkOptions("onEnd", endJob, { ...heldRules, to: destinationRule, args: () => {} });
+  const { to, args } = endJob;
+  if (!to?.functionId) throw invalidArgs("invalid destination for onEnd: pass { to: job(queue, namespace, function) }");
+  const { "Waybill-Function": functionId, ...headers } = encode(to, endJob);
+  const [, namespace, ...name] = to.path.split(".");
+  try {
+    JSON.stringify(args);
+  } catch (cause) {
+    throw invalidArgs(`the args of onEnd have no JSON encoding: ${errorText(cause)}`, { cause });
+  }
+  return { queue: name.join("."), namespace, function: functionId, headers, ...(args !== undefined && { args }) };
+}
+
+function endJobHeader(to: Destination, option: NonNullable<MessageOptions["onEnd"]>): string {
+  if (!to.functionId) throw invalidArgs("onEnd is only valid for jobs: for a run, pass it to the start or the close");
+  const text = JSON.stringify(encodeEndJob(endJobOf(option), ownHeaders));
+  const size = Buffer.byteLength(text);
+  if (size <= maxEndJobBytes) return text;
+  const remedy = "pass a reference as its argument";
+  throw new WaybillError("LIMIT_EXCEEDED", `onEnd has ${size} bytes, more than ${maxEndJobBytes}: ${remedy}`);
 }
 
 /** @internal Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */
@@ -226,16 +281,21 @@ export function encodeHeaders(to: Destination, options: MessageOptions, onceKey?
   if (expiresAt) set("Waybill-Expires-At", String(+expiresAt));
   if (group) set("Waybill-Group", group);
   if (priority) set("Waybill-Priority", String(priority));
+  const labels = options.labels && encodeLabels(options.labels);
+  if (labels) set(labelsHeader, labels);
+  if (options.onEnd) set("Waybill-On-End", endJobHeader(to, options.onEnd));
   return headers;
 }
 
 /** Like encodeHeaders, for a message inside a frame or a request. It adds the current trace context. */
 export function headerRecord(to: Destination, options: MessageOptions, onceKey?: string): Record<string, string> {
-  const entries = [...(encodeHeaders(to, options, onceKey) ?? [])].map(
-    ([name, [value = ""]]) => [name, value] as const,
-  );
   const carrier = options.headers?.traceparent ? undefined : inject(activeContext());
-  return { ...Object.fromEntries(entries), ...carrier };
+  return { ...ownHeaders(to, options, onceKey), ...carrier };
+}
+
+function ownHeaders(to: Destination, options: MessageOptions, onceKey?: string): Record<string, string> {
+  const entries = [...(encodeHeaders(to, options, onceKey) ?? [])];
+  return Object.fromEntries(entries.map(([name, [value = ""]]) => [name, value]));
 }
 
 // The mesh rejects the names that brokers interpret. These names must not be sent at all, because NATS or the mesh

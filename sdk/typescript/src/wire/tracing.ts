@@ -25,6 +25,7 @@ import { completes } from "./async.js";
 import { errorText, WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
 import type { Settlement, WireDelivery } from "./frames.js";
+import { decodeLabels, labelsHeader } from "./labels.js";
 import { queuePrefix } from "./names.js";
 import { sharedStorage } from "./shared.js";
 
@@ -132,6 +133,7 @@ export class Tracing {
       "messaging.message.id": delivery.id,
       "waybill.message.attempt": delivery.attempt,
       ...(delivery.generation > 0 && { "waybill.message.generation": delivery.generation }),
+      ...decodeLabels(delivery.headers[labelsHeader], "waybill.label."),
     });
     return traced;
   }

@@ -23,13 +23,13 @@ from waybill._application._stage import (
 )
 from waybill._client._client import DEFAULT_URL, SyncClient
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._client._run import EndHandler, Run, RunOptions
+from waybill._client._run import Run, RunOptions
 from waybill._client._transaction import Executor
 from waybill._wire import _names, _options, _typed
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Destination, Job
+from waybill._wire._message import Destination, EndHandler, Job
 from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, StageOptions
 from waybill._wire._queue_options import JobQueueOptions
 
@@ -105,6 +105,7 @@ class App:
         self,
         *,
         queue: JobQueue | None = ...,
+        on_end: EndHandler | None = ...,
         name: str | None = ...,
         external: bool = ...,
         **options: Unpack[HandlerOptions],
@@ -114,6 +115,7 @@ class App:
         self,
         *,
         queue: JobQueue | None = ...,
+        on_end: EndHandler | None = ...,
         name: str | None = ...,
         setup: Callable[[], Coroutine[Any, Any, S]],
         **options: Unpack[HandlerOptions],
@@ -123,6 +125,7 @@ class App:
         self,
         *,
         queue: JobQueue | None = ...,
+        on_end: EndHandler | None = ...,
         name: str | None = ...,
         setup: Callable[[], S],
         **options: Unpack[HandlerOptions],
@@ -131,6 +134,7 @@ class App:
         self,
         *,
         queue: JobQueue | None = None,
+        on_end: EndHandler | None = None,
         name: str | None = None,
         external: bool = False,
         setup: _setup.Hook | None = None,
@@ -151,7 +155,8 @@ class App:
         omit. The handlers that name one hook share their own processes: as many as the highest `concurrency` that one
         of them sets, and at most `--concurrency`. If the hook fails at the start, the worker exits with status 1.
 
-        A job whose only parameter is a `RunEnd` receives the whole payload in it, and can be the `on_end` of a run.
+        A job with a `RunEnd` parameter can be the `on_end` of a run or a job; see `JobHandler.bind` for its other
+        parameters. `on_end` sets the default of the `PublishOptions` for this program's enqueues and schedules.
 
         With `external`, another program of the application handles the job and declares its options. The function then
         provides only the signature.
@@ -165,6 +170,8 @@ class App:
             job = name or function.__name__
             queue_name = queue.name if queue else self._qualify(job, _names.QUEUE)
             handler: JobHandler[..., Any, Any] = JobHandler(self, function, job, queue_name, options, setup)
+            if on_end is not None:
+                handler._publish_options = {"on_end": on_end}
             if queue and (option := min(handler._queue_options, default="")):
                 raise invalid(f"the job {job} shares the queue {queue.name}: set {option} in App.queue, or omit queue")
             return self._add(handler, external, options, has_own_queue=not queue)

@@ -28,6 +28,7 @@ from waybill._wire._message import Destination, Job, PublishOptions
 from waybill._wire._options import HandlerOptions
 
 _BLOCKING, _AWAITING = BlockingWaiter(), Waiter()
+_NOT_FOR_HELD_MESSAGES = "delay", "deliver_at", "ttl", "expires_at", "dedup_id", "unique_key", "once_key"
 
 
 @dataclasses.dataclass
@@ -64,6 +65,13 @@ class Owner(Protocol):
     def _qualify(self, name: str) -> str: ...
     def _attach[D: Destination](self, to: D, queue: str) -> D: ...
     def _job_destination(self, queue: str, function: str) -> Job: ...
+
+
+def check_held(key: str, options: PublishOptions, purpose: str) -> None:
+    """Raise INVALID_ARGS for an option that cannot apply to a message which the mesh stores later."""
+    for option in _NOT_FOR_HELD_MESSAGES:
+        if options.get(option) is not None:
+            raise invalid(f"the {key} cannot {purpose} with a {option}: remove that option")
 
 
 def decode_result(app: Owner, data: bytes, annotation: Any, source: str) -> Any:

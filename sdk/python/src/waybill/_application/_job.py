@@ -1,20 +1,23 @@
 """The jobs of an application."""
 
+import contextlib
 import dataclasses
+import inspect
 import json
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Concatenate, Protocol, overload
 
 from waybill._application import _codec
-from waybill._application._declared import Declared
+from waybill._application._declared import Declared, check_held
 from waybill._client._client import SyncClient
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._execution import RunEnd, decode_end
 from waybill._client._handle import Handle
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
+from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
-from waybill._wire._message import Job, Message
+from waybill._wire._message import EndHandler, Job, Message, PublishOptions
 
 
 class JobHandler[**P, C, R](Declared[P, C, R]):
@@ -52,6 +55,35 @@ class JobHandler[**P, C, R](Declared[P, C, R]):
         """Return a job for `publish_many`, which creates the queue if necessary."""
         return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
 
+    def bind(self, /, *args: Any, **kwargs: Any) -> EndHandler:
+        """Return this job with its arguments except the `RunEnd`, for `on_end`. Raises INVALID_ARGS.
+
+        The arguments may have 32 KiB for a run and 4 KiB for a job, and never go to the blob store.
+        """
+        types, data = self._types(), b""
+        if not types.end_parameter and not types.bound_end:
+            raise invalid(
+                f"the {self._key} cannot be on_end: give it one parameter that is annotated with waybill.RunEnd"
+            )
+        if types.bound_end or args or kwargs:
+            _, signature, annotation = types.bound_end or ("", inspect.Signature(), None)
+            try:
+                data = _codec.encode_exactly(self._app._codec, signature.bind(*args, **kwargs).arguments, annotation)
+            except Exception as error:
+                raise invalid(f"invalid arguments for the {self._key} as on_end: {error}; pass them to bind") from error
+        queue = _options.option_patch(self._app._queues.options.get(self._queue, {}), ())
+        fields = ("id", *(types.bound_end[1].parameters if types.bound_end else ()))
+        if queue.get("type") == "fifo" and queue.get("group_field", "id") not in (*fields, "outcome", "sequence"):
+            reason = f"a RunEnd lacks the group_field of the queue {self._queue}"
+            raise invalid(f"the {self._key} cannot be on_end, because {reason}: give the job another queue")
+        check_held(self._key, self._publish_options, "be on_end")
+        options: PublishOptions = {**self._publish_options}
+        options.pop("on_end", None)  # an on_end job has none of its own
+        return Message(self._to(), data and _codec.to_job_payload(data), **options)
+
+    def _end_message(self) -> Message:
+        return self.bind()._end_message()
+
     def _to(self) -> Job:
         return self._app._job_destination(self._queue, self._full_name)
 
@@ -76,12 +108,24 @@ class JobHandler[**P, C, R](Declared[P, C, R]):
     def _decode(self, data: bytes) -> Any:
         if name := self._types().end_parameter:
             return {name: decode_end(data)}
+        if (bound := self._types().bound_end) and (report := _parse_report(data)):
+            arguments = _codec.from_job_payload(json.dumps(report["args"]).encode()) if "args" in report else None
+            codec = self._app._codec
+            return {**codec.decode(arguments or codec.encode({}, Any), bound[2]), bound[0]: decode_end(data)}
         if data in (b"", b"null"):  # the mesh stores null for a schedule without data
             return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
         return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
         client.handle(self._app.name, self._full_name, handler, concurrency=concurrency)
+
+
+def _parse_report(data: bytes) -> dict[str, Any] | None:
+    """Return the fields of an `on_end` job's payload, or None for the arguments of an ordinary enqueue."""
+    with contextlib.suppress(ValueError):
+        if isinstance(fields := json.loads(data), dict) and fields.keys() >= {"id", "outcome", "sequence"}:
+            return fields
+    return None
 
 
 class JobDecorator(Protocol):

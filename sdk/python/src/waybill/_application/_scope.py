@@ -57,6 +57,11 @@ def current_delivery() -> Delivery:
     return scope.delivery
 
 
+def set_state(value: object) -> None:
+    """Set the state value of the running stage's run, if and only if the stage succeeds. See `Delivery.set_state`."""
+    current_delivery().set_state(value)
+
+
 class Scope:
     """Encloses a run, and transfers its blobs. With the `package` of a stage, it also tracks its `Background`."""
 

@@ -5,8 +5,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Protocol, Self, Unpack, cast, overload
 
 from waybill._application._blobs import fields_of
-from waybill._application._declared import Declared, Owner, decode_result
-from waybill._application._job import JobHandler
+from waybill._application._declared import Declared, Owner, check_held, decode_result
 from waybill._application._results import Results
 from waybill._application._scope import Scope, emitting
 from waybill._client._client import Client, SyncClient
@@ -18,10 +17,9 @@ from waybill._client._transaction import Executor, insert_close
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Duration, invalid
-from waybill._wire._message import Message, PublishOptions, Queue, Signal
+from waybill._wire._message import Message, PublishOptions, Queue, Signal, end_message
 
-_START_OPTIONS = RunOptions.__optional_keys__ | {"final"}
-_NOT_FOR_HELD_MESSAGES = "delay", "deliver_at", "ttl", "expires_at", "dedup_id", "unique_key", "once_key"
+_START_OPTIONS = RunOptions.__optional_keys__ - {"labels"} | {"final"}  # a run takes the labels of its input
 
 
 class StartOptions(RunOptions, PublishOptions, total=False):
@@ -287,13 +285,7 @@ class BoundStage[T]:
         scope.emit(stage._full_name, data, self._options, signal)
 
     def _check_held(self) -> None:
-        _check_held(self._stage._key, self._options, "wait for a join or a signal")
-
-
-def _check_held(key: str, options: PublishOptions, purpose: str) -> None:
-    for option in _NOT_FOR_HELD_MESSAGES:
-        if options.get(option) is not None:
-            raise invalid(f"the {key} cannot {purpose} with a {option}: remove that option")
+        check_held(self._stage._key, self._options, "wait for a join or a signal")
 
 
 def _uses_json(app: Owner) -> bool:
@@ -399,19 +391,7 @@ def _final_stage(final: object) -> BoundStage[Any] | None:
 
 
 def _end_message(job: object) -> Message | None:
-    """Return the destination and the options of an `on_end` job. The mesh adds the payload."""
-    if job is None:
-        return None
-    if not isinstance(job, JobHandler):
-        raise invalid(f"invalid on_end of type {type(job).__name__}: pass a function that App.job has declared")
-    if not job._types().end_parameter:
-        raise invalid(f"the {job._key} cannot be on_end: give it exactly one parameter, annotated with waybill.RunEnd")
-    queue = _options.option_patch(job._app._queues.options.get(job._queue, {}), ())
-    if queue.get("type") == "fifo" and queue.get("group_field", "id") not in ("id", "outcome", "sequence"):
-        reason = f"a RunEnd lacks the group_field of the queue {job._queue}"
-        raise invalid(f"the {job._key} cannot be on_end, because {reason}: give the job another queue")
-    _check_held(job._key, job._publish_options, "be on_end")
-    return Message(job._to(), b"", **job._publish_options)
+    return None if job is None else end_message(job)
 
 
 def _check_bound(what: str, value: object) -> BoundStage[Any]:

@@ -25,6 +25,8 @@ class Types(NamedTuple):
     """That `T`."""
     end_parameter: str = ""
     """The name of a job's only parameter, if its annotation is `RunEnd`. Its value is the whole payload."""
+    bound_end: tuple[str, inspect.Signature, Any] | None = None
+    """For a job with a `RunEnd` among several parameters: its name, the other parameters and their `TypedDict`."""
 
 
 def resolve(function: Callable[..., object], signature: inspect.Signature, *, is_stage: bool) -> Types:
@@ -36,7 +38,11 @@ def resolve(function: Callable[..., object], signature: inspect.Signature, *, is
     if not is_stage and [hints.get(name) for name in signature.parameters] == [RunEnd]:
         return types._replace(end_parameter=next(iter(signature.parameters)))
     if not names:
-        return types
+        ends = [name for name in signature.parameters if hints.get(name) is RunEnd]
+        if is_stage or len(ends) != 1:
+            return types
+        bound = signature.replace(parameters=[p for name, p in signature.parameters.items() if name not in ends])
+        return types._replace(bound_end=(ends[0], bound, _codec.arguments_type(bound, hints)))
     if typing.get_origin(hint := hints[names[0]]) is Annotated:
         hint = typing.get_args(hint)[0]
     if not is_stage or len(names) > 1 or not _is_results(hint):

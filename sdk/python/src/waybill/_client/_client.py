@@ -90,7 +90,8 @@ class Client:
         item = Outgoing(await offload(message, self._waiter) if to._offload else message)
         await self._publish([item], timeout)
         if to._declaration and _is_not_found(item):
-            await self._declare(to)
+            for declared in message._declared_queues():
+                await self._declare(declared)
             item = Outgoing(Message(to, item.message.data, **options))
             await self._publish([item], timeout)
         if isinstance(result := self._result_of(item), Receipt):
@@ -111,7 +112,8 @@ class Client:
             items.append(Outgoing(await offload(message, self._waiter) if message.to._offload else message))
         for item in items:
             if item.message.to._declaration:  # publishing a part again after NOT_FOUND could change the order
-                await self._declare(item.message.to)
+                for declared in item.message._declared_queues():
+                    await self._declare(declared)
         if items:
             await self._publish(items, timeout)
         results = [self._result_of(item) for item in items]
@@ -156,7 +158,7 @@ class Client:
         finally:
             for item in items:
                 if item.message.to._declaration and _is_not_found(item):
-                    core.declarer.declared.discard(item.message.to._declaration.queue)
+                    core.declarer.declared -= {to.name.removeprefix("/jobs/") for to in item.message._declared_queues()}
                 if item.span:
                     _tracing.end_request(item.span, item.result or interruption)
 

@@ -212,7 +212,8 @@ class Attempt(DeliveryRun):
         self.delivery._timeout, self.delivery._keeps_result = self.timeout, bool(self._flags & FLAG_KEEPS_RESULTS)
         if self.delivery.route:
             max_payload = consumer.runtime.connection.max_payload
-            self._follow_ups = self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
+            self._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload, self.delivery._labels)
+            self.delivery._follow_ups = self._follow_ups
         may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
         if may_start_trace or "traceparent" in self.delivery.headers:
             destination = consumer.destination

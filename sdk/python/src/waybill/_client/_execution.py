@@ -12,7 +12,7 @@ from waybill._client._wait import Wait
 from waybill._wire import _names
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Job, Message, Queue
+from waybill._wire._message import Job, Message, Queue, encode_end_job
 
 _REQUEST_TIMEOUT = 25
 _MAX_SIGNAL_BYTES = 16 << 10
@@ -98,19 +98,31 @@ class AwaitedSignal:
 
 @dataclasses.dataclass(frozen=True)
 class RunEnd:
-    """An outcome of a run. The run's `on_end` job receives it in its only parameter, which has this annotation."""
+    """An outcome of a run or a job. Its `on_end` job receives it in the parameter that has this annotation."""
 
     id: str
-    """The id of the execution."""
+    """The id of the execution, or the message id of the job."""
     outcome: Literal["succeeded", "failed", "cancelled"]
     sequence: int
-    """1 for the run's first outcome. A failed run that is resumed reaches another one. Jobs can run in any order, so
+    """1 for the first outcome. A failed run or job that is redriven reaches another. Jobs can run in any order, so
     ignore a number below the highest that you have recorded."""
     reason: str = ""
-    """As in `ExecutionStatus`, like `cause`. Both are empty for a success."""
+    """As in `ExecutionStatus`, like `cause`. Both are empty for a success. A failed job has the reason and the error of
+    its dead letter, and a cancelled one has `requested`, `expired` or `replaced`."""
     cause: str = ""
     untaken_signals: int = 0
     """The number of signals that no wait has taken or read. `ExecutionStatus` has their names."""
+    job: str = ""
+    """The full name of the job that has ended, such as `shop.index`. It is empty for a run."""
+
+
+@dataclasses.dataclass(frozen=True)
+class StageProgress:
+    """The latest progress that a running handler of a run has reported."""
+
+    route: str
+    message_id: str
+    value: Any
 
 
 @dataclasses.dataclass(frozen=True)
@@ -187,6 +199,11 @@ class ExecutionStatus(ExecutionCounts):
     """The number of signals that no wait has taken or read, for up to 20 names."""
     duplicate: bool = False
     """Set only in the reply to a signal that the execution already had."""
+    labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    state_value: Any = None
+    """The JSON value that the run's handlers have last set with `set_state`, or None."""
+    progress: tuple[StageProgress, ...] = ()
+    """Up to 10 running handlers that have reported progress, oldest first."""
     _result: bytes = dataclasses.field(default=b"", repr=False)
 
 
@@ -223,6 +240,7 @@ def _decode(reply: dict[str, Any]) -> ExecutionStatus:
         ("signals", AwaitedSignal),
         ("failures", FailedItem),
         ("input", StageMessage),
+        ("progress", StageProgress),
     ):
         fields[name] = tuple(kind(**_fields(kind, item)) for item in reply.get(name, ()))
     if final := reply.get("final"):
@@ -244,10 +262,8 @@ def check_ending(execution: str, final: object, on_end: object) -> None:
             )
         if not isinstance(final.to, Queue) or final.to._shard_key != execution:
             raise invalid(f"invalid destination {final.to.name} of the final stage: use a route of {execution}")
-    if on_end is not None and not (isinstance(on_end, Message) and isinstance(on_end.to, Job) and not on_end.data):
-        raise invalid(
-            "invalid on_end: pass a waybill.Job, or a Message to one with an empty payload; it receives a RunEnd"
-        )
+    if on_end is not None and not (isinstance(on_end, Message) and isinstance(on_end.to, Job)):
+        raise invalid("invalid on_end: pass a waybill.Job, or a Message to one; it receives a RunEnd")
 
 
 def _traced(message: Message, trace: Mapping[str, str]) -> dict[str, str]:
@@ -264,10 +280,7 @@ def encode_ending(final: Message | None, on_end: Message | None, trace: Mapping[
     """Return the fields that a start request and a close request have in common."""
     fields: dict[str, object] = {"final": encode_stage(final, trace)} if final else {}
     if on_end:
-        _, namespace, queue = on_end.to._subject.split(".", 2)
-        headers = _traced(on_end, trace)
-        function = headers.pop("Waybill-Function")
-        fields["on_end"] = {"queue": queue, "namespace": namespace, "function": function, "headers": headers}
+        fields["on_end"] = encode_end_job(on_end, _traced(on_end, trace))
     return fields
 
 

@@ -12,6 +12,7 @@ from waybill._client._publisher import Outgoing
 from waybill._wire._concurrency import log
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_up
+from waybill._wire._labels import HEADER as LABELS_HEADER
 from waybill._wire._message import Message, PublishOptions, Queue, Signal
 
 _MAX_COMMIT_BYTES = 4 << 20
@@ -74,9 +75,23 @@ def _encode(items: list[_FollowUp]) -> bytes:
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_pid", "_publish", "_size", "_token")
+    __slots__ = (
+        "_adopted",
+        "_entered",
+        "_execution",
+        "_items",
+        "_labels",
+        "_max_payload",
+        "_pid",
+        "_publish",
+        "_size",
+        "_state",
+        "_token",
+    )
 
-    def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
+    def __init__(self, execution: str, token: bytes, max_payload: int, labels: str = "") -> None:
+        self._labels = labels  # the mesh adds their header to each follow-up
+        self._state: _FollowUp | None = None
         self._execution = execution
         self._token = token
         self._max_payload = max_payload
@@ -87,9 +102,9 @@ class FollowUps:
         self._publish: Publish | None = None  # set once the attempt is acknowledged
         self._entered = _CURRENT.set(self)
 
-    def arguments(self) -> tuple[str, bytes, int]:
+    def arguments(self) -> tuple[str, bytes, int, str]:
         """Return the arguments with which a handler process creates its own buffer."""
-        return self._execution, self._token, self._max_payload
+        return self._execution, self._token, self._max_payload, self._labels
 
     def usage(self) -> tuple[int, int]:
         """Return the bytes of the accepted follow-ups, and their limit."""
@@ -107,6 +122,8 @@ class FollowUps:
         """
         with _LOCK:
             items, self._items, self._publish = self._items, None, publish
+        if items is not None and self._state:
+            items.append(self._state)
         return _encode(items) if items else self._adopted
 
     def adopt(self, frame: bytes) -> None:
@@ -115,6 +132,14 @@ class FollowUps:
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None:
         self._add(Message(Queue(self._execution, route), data, **options), payload_limit, is_held=False)
+
+    def set_state(self, route: str, data: bytes) -> None:
+        if self._pid != _pid:
+            raise _strays.report("the handler runs in another process")
+        with _LOCK:
+            if self._items is None:
+                raise invalid("the handler has ended, so the state was not set: set it before the handler returns")
+            self._state = _FollowUp(route, {"Waybill-State": "true"}, data, 0, None, is_held=False)
 
     @contextlib.contextmanager
     def join(
@@ -159,6 +184,8 @@ class FollowUps:
         size += sum(_HEADER_OVERHEAD + len(name) + len(value.encode()) for name, value in headers.items())
         if "Waybill-Once-Key" in headers:
             size += _ONCE_KEY_OVERHEAD + len(self._execution) + len(route)
+        if self._labels:
+            size += _HEADER_OVERHEAD + len(LABELS_HEADER) + len(self._labels)
         block = _JOIN.get(None)
         join = block[1] if block and block[0] is self else None
         size += _JOIN_HEADER_BYTES * (is_held + bool(join))

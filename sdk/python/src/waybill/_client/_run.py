@@ -2,30 +2,24 @@
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Protocol, TypedDict
+from typing import Any, TypedDict
 
 from waybill._client import _execution, _tracing
 from waybill._client._client import Client
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._client._execution import ExecutionStatus, RunEnd
+from waybill._client._execution import ExecutionStatus
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
 from waybill._client._recording import RECORDER
 from waybill._client._transaction import Executor, insert_request, new_message_id
 from waybill._client._wait import Wait
-from waybill._wire import _names, _options
+from waybill._wire import _labels, _names, _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, Duration, WaybillError, invalid
-from waybill._wire._message import Message
+from waybill._wire._message import EndHandler, Message
 
 _MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID in 64 characters
 _MAX_FINAL_BYTES = 32 << 10
-
-
-class EndHandler(Protocol):
-    """Matches a job from `App.job` whose parameter is a `RunEnd`."""
-
-    def enqueue(self, end: RunEnd, /) -> object: ...
 
 
 class RunOptions(TypedDict, total=False):
@@ -37,7 +31,11 @@ class RunOptions(TypedDict, total=False):
     deadline: Duration | None
     """The seconds after which the run is cancelled if it is still running. The default is no limit."""
     on_end: EndHandler | None
-    """A job whose only parameter is a `RunEnd`. It is stored once each time the run succeeds, fails or is cancelled."""
+    """A job that takes a `RunEnd`, or the result of its `bind`. It is stored once each time the run succeeds, fails or
+    is cancelled."""
+    labels: Mapping[str, str] | None
+    """Names and values that reach each message, log record, span and dead letter of the run, and select it in listings.
+    At most 8, of 256 bytes in total."""
     resumable: Duration | None
     """The seconds for which a redrive or a skip can resume the run after each failure. The default is seven days."""
     retention: Duration | None
@@ -75,7 +73,9 @@ def new_id(application: str, chosen: str | None) -> str:
 
 def _encode_options(options: RunOptions) -> dict[str, object]:
     _options.check_known("a start", options, RunOptions.__optional_keys__)
-    return {
+    labels = {} if options.get("labels") is None else _labels.check(options["labels"])
+    fields: dict[str, object] = {"labels": labels} if labels else {}
+    return fields | {
         f"{option}_ms": _options.milliseconds_in_year(option, seconds, minimum)
         for option, minimum in (("deadline", 0.001), ("resumable", 1), ("retention", 1))
         if (seconds := options.get(option)) is not None

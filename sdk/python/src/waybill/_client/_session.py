@@ -19,6 +19,7 @@ from waybill._wire import _frames
 from waybill._wire._concurrency import Flag, Mailbox, Tasks, log
 from waybill._wire._connection import is_no_responders
 from waybill._wire._errors import Code, WaybillError, closed, decode_reply
+from waybill._wire._failure import log_notice
 
 _BEST_EFFORT_TIMEOUT = 5  # for requests at shutdown; the registry detects a departed worker without them
 _MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5
@@ -178,6 +179,7 @@ class Session:
         self._connection.subscribe(f"{worker}.inflight", self._report_in_flight)
         self._connection.subscribe(f"{worker}.cancel", self._cancel)
         self._connection.subscribe(f"{worker}.resend", self._resend)
+        self._connection.subscribe(f"{worker}.dead-letter", lambda message: log_notice(json.loads(message.data)))
         self._connection.subscribe(f"{worker}.warn", lambda message: self._warn(str(message.data, "utf-8", "replace")))
         self._connection.subscribe(self._keepalive_inbox, self._receive_keepalive_reply)
         self._connection.on_reconnect.append(self._resume)

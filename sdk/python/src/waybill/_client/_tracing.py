@@ -118,6 +118,8 @@ class Tracing:
         }
         if delivery.generation:
             attributes["waybill.message.generation"] = delivery.generation
+        if delivery._labels:
+            attributes |= {f"waybill.label.{name}": value for name, value in delivery.labels.items()}
         # The router's span for the delivery already links to the publish.
         links = [trace.Link(parent)] if parent.trace_flags.sampled and not flags & FLAG_TRACED else []
         within = trace.set_span_in_context(trace.INVALID_SPAN) if starts_trace else None

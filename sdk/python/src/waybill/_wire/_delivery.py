@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, Protocol, Unpack
 
+from waybill._wire import _labels
 from waybill._wire._errors import Cancelled, Code, Duration, Outcome, WaybillError, invalid
 from waybill._wire._message import PublishOptions, Signal
 
@@ -18,6 +19,7 @@ DEFAULT_PAYLOAD_LIMIT = 1 << 20
 
 _EVENT_LOCK = threading.Lock()
 _MAX_PROGRESS_BYTES = 4096
+_MAX_STATE_BYTES = 1024
 
 
 class HandlerProcess(Protocol):
@@ -35,7 +37,8 @@ class FollowUpBuffer(Protocol):
     def join(
         self, route: str, data: bytes, options: PublishOptions, payload_limit: int, signal: Signal | None
     ) -> AbstractContextManager[None]: ...
-    def arguments(self) -> tuple[str, bytes, int]: ...
+    def set_state(self, route: str, data: bytes) -> None: ...
+    def arguments(self) -> tuple[str, bytes, int, str]: ...
     def usage(self) -> tuple[int, int]: ...
     def payloads(self) -> set[bytes]: ...
     def take(self, publish: Callable[[Any], None] | None = None) -> bytes: ...
@@ -91,6 +94,7 @@ class Delivery(Input):
         "_id",
         "_join_route",
         "_keeps_result",
+        "_labels",
         "_on_progress",
         "_payload_limit",
         "_timeout",
@@ -135,6 +139,10 @@ class Delivery(Input):
             headers = dict(headers)  # a publish would refuse the header if the handler forwarded it
             with suppress(ValueError, OverflowError, OSError):  # another program may have written it
                 self.expires_at = datetime.fromtimestamp(int(headers.pop("Waybill-Expires-At")) / 1000, UTC)
+        self._labels = ""
+        if headers and _labels.HEADER in headers:
+            headers = dict(headers)
+            self._labels = headers.pop(_labels.HEADER)
         self.headers = {} if headers is None else headers
         """The message's headers. Names are case-sensitive."""
         self.execution = ""
@@ -176,18 +184,28 @@ class Delivery(Input):
         At most ten values a second are sent, including the latest. Raises INVALID_ARGS if the value has no JSON
         encoding, and PAYLOAD_TOO_LARGE above 4 KiB. It has no effect after the handler has ended.
         """
-        try:
-            encoded = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-            size = len(encoded.encode())
-        except (TypeError, ValueError) as error:
-            raise invalid(f"invalid progress: {error}") from None
-        if size > _MAX_PROGRESS_BYTES:
-            raise WaybillError(
-                Code.PAYLOAD_TOO_LARGE,
-                f"the progress of {size} bytes exceeds the limit of {_MAX_PROGRESS_BYTES}: report a summary",
-            )
+        encoded = _encode_json("progress", value, _MAX_PROGRESS_BYTES)
         if report := self._on_progress:
             report(encoded)
+
+    def set_state(self, value: object) -> None:
+        """Make a JSON value the `state_value` in the status of the run, if and only if this attempt succeeds.
+
+        It replaces the previous value, so of concurrent handlers the last to finish decides. It never blocks. Raises
+        PAYLOAD_TOO_LARGE above 1 KiB, UNSUPPORTED for a job or topic message, and INVALID_ARGS if the value has no JSON
+        encoding or the handler has ended.
+        """
+        if not self.route:
+            raise WaybillError(Code.UNSUPPORTED, "only a stage can set a state: use set_progress in a job")
+        self._set_state(_encode_json("state", value, _MAX_STATE_BYTES).encode())
+
+    def _set_state(self, data: bytes) -> None:
+        self._buffer().set_state(self.route, data)
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels of the message or of its run."""
+        return _labels.decode(self._labels)
 
     @property
     def id(self) -> str:
@@ -202,6 +220,18 @@ class Delivery(Input):
 
     def __repr__(self) -> str:
         return f"<Delivery {self.id} attempt {self.attempt}>"
+
+
+def _encode_json(what: str, value: object, limit: int) -> str:
+    try:
+        encoded = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+        size = len(encoded.encode())
+    except (TypeError, ValueError) as error:
+        raise invalid(f"invalid {what}: {error}") from None
+    if size > limit:
+        text = f"the {what} of {size} bytes exceeds the limit of {limit}: report a summary"
+        raise WaybillError(Code.PAYLOAD_TOO_LARGE, text)
+    return encoded
 
 
 class Call(Input):

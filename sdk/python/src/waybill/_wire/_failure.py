@@ -1,8 +1,11 @@
 """The error text of a failed delivery: a summary with the chain of causes, and the traceback."""
 
+import logging
 import traceback
+from collections.abc import Mapping
+from typing import Any
 
-from waybill._wire import _log_fields
+from waybill._wire import _labels, _log_fields
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import (
@@ -19,6 +22,7 @@ from waybill._wire._errors import (
 STACK_SEPARATOR = "\n\n--- stack ---\n"
 _MAX_STACK_BYTES = 4096
 _MAX_CAUSES = 8
+_DEAD_LETTER = "message is dead-lettered"
 _GAP = b"\n[...]\n"
 
 
@@ -43,16 +47,38 @@ class Failure(Exception):
         if isinstance(error, Snooze):
             return cls("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
         delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
-        is_final = isinstance(error, Reject) or IS_FINAL in vars(error)
-        return cls("rejected" if is_final else "failed", failure_text(error), delay)
+        return cls("rejected" if _is_rejection(error) else "failed", failure_text(error), delay)
 
     @staticmethod
     def log(error: BaseException, label: str, delivery: Delivery) -> None:
         if not isinstance(error, (Failure, Snooze, Incompatible)):
-            text = "handler failed: %s message_id=%s attempt=%d%s"
+            level, event = severity(delivery, is_rejected=_is_rejection(error))
+            text = f"{event}: %s message_id=%s attempt=%d%s"
             execution = f" execution={delivery.execution}" if delivery.execution else ""
             fields = _log_fields.of(delivery)
-            log.warning(text, label, delivery.id, delivery.attempt, execution, exc_info=error, extra=fields)
+            log.log(level, text, label, delivery.id, delivery.attempt, execution, exc_info=error, extra=fields)
+
+
+def _is_rejection(error: BaseException) -> bool:
+    return isinstance(error, Reject) or IS_FINAL in vars(error)
+
+
+def severity(delivery: Delivery, *, is_rejected: bool = False) -> tuple[int, str]:
+    """Return the level and the text with which a failed attempt is logged. The mesh sends the notice of a timeout."""
+    if not delivery.cancel_reason and (is_rejected or 0 < delivery.max_retries <= delivery.attempt):
+        return logging.ERROR, _DEAD_LETTER
+    return logging.WARNING, "handler failed"
+
+
+def log_notice(notice: Mapping[str, Any]) -> None:
+    """Log a dead letter that no handler's exception has caused."""
+    fields = {"message_id": notice["message_id"], "labels": _labels.encode(notice.get("labels", {}))}
+    if function := notice.get("function"):
+        fields["job"] = function
+    elif notice["queue"].startswith("/queue/"):
+        _, _, fields["execution"], fields["stage"] = notice["queue"].split("/", 3)
+    text = f"{_DEAD_LETTER}: queue=%s message_id=%s attempt=%d reason=%s error=%s"
+    log.error(text, *(notice[name] for name in ("queue", "message_id", "attempt", "reason", "error")), extra=fields)
 
 
 def failure_text(error: BaseException) -> str:

@@ -4,7 +4,7 @@ from opentelemetry import trace
 
 from waybill._wire._delivery import Delivery
 
-NAMES = ("execution", "stage", "job", "message_id", "trace_id")
+NAMES = ("execution", "stage", "job", "message_id", "trace_id", "labels")
 
 UNSAMPLED_TRACE = (1 << 128) - 1
 """The placeholder trace id of a message that has no trace and must not get one."""
@@ -22,4 +22,5 @@ def of(delivery: Delivery, span: trace.Span | None = None) -> dict[str, str]:
         "job": delivery._function,
         "message_id": delivery.id if any(delivery._id) else "",  # a direct call has no message
         "trace_id": "" if trace_id in _NO_TRACE else trace_id,
+        "labels": delivery._labels,
     }

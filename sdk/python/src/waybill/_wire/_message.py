@@ -1,16 +1,18 @@
 """Destinations, messages to publish and their confirmations."""
 
 import hashlib
+import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypedDict, Unpack
+from typing import Any, NamedTuple, Protocol, TypedDict, Unpack
 
-from waybill._wire import _names
+from waybill._wire import _labels, _names
 from waybill._wire._errors import Code, Duration, WaybillError, invalid, milliseconds
 from waybill._wire._options import check_known, integer, milliseconds_in_year
 
 _MAX_HEADER_BYTES = 64 << 10
+_MAX_ON_END_BYTES = 4 << 10
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _HEADER_VALUE_FAULT = re.compile(r"[\r\n\0\ud800-\udfff]|\A\s|\s\Z")
 
@@ -78,6 +80,12 @@ class Job(Destination):
         super().__init__(name, subject, name, _names.FUNCTION.check(function))
 
 
+class EndHandler(Protocol):
+    """Matches an `on_end` job: one from `App.job` that takes a `RunEnd`, the result of its `bind`, or a `Message`."""
+
+    def _end_message(self) -> Message: ...
+
+
 class PublishOptions(TypedDict, total=False):
     """The options of a published message. None has the same effect as omitting an option."""
 
@@ -105,6 +113,12 @@ class PublishOptions(TypedDict, total=False):
     """0 (the default) to 255. A queue with `max_priority` delivers higher values first."""
     receipt: str | None
     """An id that is delivered with a job. At most 256 bytes."""
+    labels: Mapping[str, str] | None
+    """Names and values that reach the message's logs, spans and dead letter. Those of a run's first message become the
+    labels of the run. At most 8, of 256 bytes in total."""
+    on_end: EndHandler | None
+    """For a job: another job of its application, which is stored when this one succeeds, becomes a dead letter, expires
+    or is cancelled. It takes a `RunEnd`, and up to 4 KiB of arguments from its `bind`."""
 
 
 _MAX_SIGNAL_NAMES = 16
@@ -169,6 +183,46 @@ class Message:
         if to._function:
             self._headers["Waybill-Function"] = to._function
 
+    def _end_message(self) -> Message:
+        return self
+
+    def _declared_queues(self) -> list[Destination]:
+        """Return the destinations whose queues a producer creates for this message."""
+        on_end = self._options.get("on_end")
+        return [to for to in (self.to, on_end and on_end._end_message().to) if to and to._declaration]
+
+
+def end_message(job: object) -> Message:
+    """Return the message of an `on_end` job, whose payload holds its arguments. Raises INVALID_ARGS."""
+    if not hasattr(job, "_end_message"):
+        raise invalid(f"invalid on_end of type {type(job).__name__}: pass a function that App.job has declared")
+    message: Message = job._end_message()
+    if not isinstance(message.to, Job):
+        raise invalid(f"invalid destination {message.to.name} of on_end: pass a job")
+    return message
+
+
+def encode_end_job(job: Message, headers: Mapping[str, str]) -> dict[str, object]:
+    """Return the wire form of an `on_end` job with these headers. Raises INVALID_ARGS."""
+    _, namespace, queue = job.to._subject.split(".", 2)
+    headers = {name: value for name, value in headers.items() if name != "Waybill-Function"}
+    fields: dict[str, object] = {"queue": queue, "namespace": namespace, "function": job.to._function}
+    try:
+        return fields | {"headers": headers} | ({"args": json.loads(job.data, parse_constant=int)} if job.data else {})
+    except ValueError:
+        raise invalid("the payload of on_end is not valid JSON: pass one JSON value, or no payload") from None
+
+
+def _on_end(to: Destination, option: object) -> str:
+    if not to._function:
+        raise invalid("on_end is only valid for jobs: for a run, pass it to the start or the close")
+    job = end_message(option)
+    text = json.dumps(encode_end_job(job, job._headers), ensure_ascii=False, separators=(",", ":"))
+    if (size := len(payload(text))) > _MAX_ON_END_BYTES:
+        remedy = "pass a reference as its argument"
+        raise WaybillError(Code.LIMIT_EXCEEDED, f"on_end has {size} bytes, more than {_MAX_ON_END_BYTES}: {remedy}")
+    return text
+
 
 def payload(data: object) -> bytes:
     """Convert a payload to bytes."""
@@ -210,6 +264,10 @@ def _encode_options(to: Destination, options: PublishOptions) -> dict[str, str]:
         if not to._function:
             raise invalid("receipt is only valid for jobs: publish to a waybill.Job")
         headers["Waybill-Receipt"] = _identifier("receipt", receipt, 256)
+    if (labels := options.get("labels")) is not None and (text := _labels.encode(labels)):
+        headers[_labels.HEADER] = text
+    if (on_end := options.get("on_end")) is not None:
+        headers["Waybill-On-End"] = _on_end(to, on_end)
     return headers | _encode_times(options)
 
 

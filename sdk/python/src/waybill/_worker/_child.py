@@ -202,6 +202,11 @@ def _connect_during_outage(connector: Connector) -> Core:
         sleep(_CONNECT_PAUSE)
 
 
+def _skip_breakpoint(*_args: object, **_kwargs: object) -> None:
+    """Replace pdb, which would end the run at once, because it cannot read from the terminal."""
+    log.warning("ignoring breakpoint(), because a handler process has no terminal; run the worker with --in-process")
+
+
 def _peak_bytes() -> int:
     import resource  # not available on Windows
 
@@ -236,6 +241,8 @@ def main(
     os.register_at_fork(after_in_child=lambda: os.close(runs.detach()) if runs.fileno() >= 0 else None)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    if not os.environ.get("PYTHONBREAKPOINT"):  # otherwise it names a debugger, which may be a remote one
+        sys.breakpointhook = _skip_breakpoint
     child = _Child(runs, control, stacks, latest)
     # A service manager signals every process, but the worker decides when to stop.
     _signals.install(child.interruptions.record_signal)

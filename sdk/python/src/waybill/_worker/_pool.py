@@ -22,7 +22,7 @@ from waybill._client._line import Line
 from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
-from waybill._wire._failure import Failure
+from waybill._wire._failure import Failure, severity
 from waybill._worker import _child, _messages
 from waybill._worker._child import Target
 from waybill._worker._stack_probe import StackProbe
@@ -219,7 +219,8 @@ class Process:
         failure = Failure("failed", f"the handler's process exited with code {code}")
         failure.signal_grace = grace_after_exit(code)
         id, fields = current.delivery.id, current.run.log_fields()
-        log.warning("handler failed: %s message_id=%s error=%s", current.label, id, failure, extra=fields)
+        level, event = severity(current.delivery)
+        log.log(level, "%s: %s message_id=%s error=%s", event, current.label, id, failure, extra=fields)
         self._end(failure)
 
     def _end(self, result: object) -> None:
