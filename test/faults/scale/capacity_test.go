@@ -29,7 +29,12 @@ type fleet struct {
 }
 
 func startFleet(t *testing.T, env ...string) *fleet {
-	dir := t.TempDir()
+	nodes, admin := startSecuredNodes(t, t.TempDir(), append(env, "GOMEMLIMIT=256MiB", "WAYBILL_LIMITS_STORAGE_BYTES=96MiB")...)
+	return &fleet{nodes.Mesh, admin}
+}
+
+// startSecuredNodes starts three nodes whose configuration and keys are in dir. It returns the login of their administrator.
+func startSecuredNodes(t *testing.T, dir string, env ...string) (*harness.Nodes, natsauth.Options) {
 	if r := harness.Current.Run(t, "", "init", "--dir", dir); r.Code != 0 {
 		t.Fatalf("init: got %+v, want success", r)
 	}
@@ -37,10 +42,10 @@ func startFleet(t *testing.T, env ...string) *fleet {
 		return natsauth.Options{NKey: filepath.Join(dir, user+".nk"), CA: filepath.Join(dir, "ca.pem")}
 	}
 	nodes := harness.StartNodes(t, harness.NodeOptions{Secured: true, Args: []string{"--config", filepath.Join(dir, "waybill.yaml")}, Configure: func(n *harness.Node) {
-		n.Env = slices.Concat(n.Env, env, []string{"GOMEMLIMIT=256MiB", "WAYBILL_LIMITS_STORAGE_BYTES=96MiB"})
+		n.Env = slices.Concat(n.Env, env)
 	}})
 	nodes.LogIn(harness.Logins{Service: login("service"), Admin: login("admin")})
-	return &fleet{nodes.Mesh, login("admin")}
+	return nodes, login("admin")
 }
 
 // ofShare returns a fan whose results take a percentage of the user's share.
