@@ -91,9 +91,16 @@ type statusRequest struct {
 	subject   string
 	body      any
 	wait      time.Duration // how long the router may hold its reply
-	failsFast bool          // UNAVAILABLE and TIMEOUT are not retried
+	failsFast bool          // UNAVAILABLE is not retried
+	isUnsafe  bool          // TIMEOUT is not retried, because a second copy could have a further effect
 	isMinimal bool          // see clientwire.HeaderPrefer
 	header    nats.Header
+}
+
+// retries reports whether q is sent again after err. An instance that stops replies with TIMEOUT, also without a cluster.
+func (q *statusRequest) retries(err error) bool {
+	code := protocol.CodeOf(err)
+	return code == protocol.CodeUnavailable && !q.failsFast || code == protocol.CodeTimeout && !q.isUnsafe
 }
 
 func (c *Client) requestExecution(ctx context.Context, execution string, q statusRequest) (status ExecutionStatus, _ error) {
@@ -116,8 +123,7 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 	body := bytes.TrimSpace(encoded.Bytes())
 	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
-	retries := func(err error) bool { return !q.failsFast && isTransient(err) }
-	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
+	reply, err := repeatRequest(ctx, q.wait+repeatInterval, q.retries, func(ctx context.Context) (*nats.Msg, error) {
 		msg := &nats.Msg{Subject: q.subject, Data: body, Header: maps.Clone(q.header)}
 		if q.isMinimal {
 			msg.Header = nats.Header{clientwire.HeaderPrefer: {clientwire.PreferMinimal}}

@@ -44,3 +44,11 @@ func TestRepeatRequest_EndsWithFirstConclusiveResult(t *testing.T) {
 		})
 	}
 }
+
+func TestStatusRequest_RepeatsInterruptedReadWithoutCluster(t *testing.T) {
+	interrupted, unavailable := protocol.Errorf(protocol.CodeTimeout, "the service stopped"), protocol.Errorf(protocol.CodeUnavailable, "no responders")
+	read, skip := statusRequest{failsFast: true}, statusRequest{failsFast: true, isUnsafe: true}
+	if got := [...]bool{read.retries(interrupted), read.retries(unavailable), skip.retries(interrupted)}; got != [...]bool{true, false, false} {
+		t.Errorf("got %v, want a retry only for the interrupted read", got)
+	}
+}

@@ -140,7 +140,7 @@ func (c *Client) SkipFailedItems(ctx context.Context, execution string) (Executi
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	return c.requestExecution(ctx, execution, statusRequest{
-		action: "skip items of", subject: clientwire.SubjectExecutionSkip, wait: statusTimeout, failsFast: true,
+		action: "skip items of", subject: clientwire.SubjectExecutionSkip, wait: statusTimeout, failsFast: true, isUnsafe: true,
 		body: clientwire.ExecutionSkipRequest{All: true, Actor: c.name},
 	})
 }
