@@ -118,8 +118,8 @@ func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (
 	if spec.Topic, err = scope.Topic(topic); err != nil {
 		return spec, err
 	}
-	if kind == protocol.KindListen && (spec.MaxRetries != 0 || spec.ObserverID+spec.Group != "") {
-		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, ObserverID and ConsumerGroup do not apply to Listen, which is not durable: omit them or use Observe")
+	if kind == protocol.KindListen && (spec.MaxRetries > 1 || spec.ObserverID+spec.Group != "") {
+		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries above 1, ObserverID and ConsumerGroup do not apply to Listen, which is not durable: omit them or use Observe")
 	}
 	return spec, nil
 }

@@ -10,7 +10,7 @@ def blocking_methods_keep_their_signatures(client: waybill.SyncClient) -> None:
     assert_type(client.publish(waybill.Topic("t"), b"", priority=1), waybill.Receipt)
     assert_type(client.scoped("E").subscribe("r", "s", print, max_retries=2), waybill.SyncWorker)
     client.publish(waybill.Topic("t"), b"", priority="high")  # type: ignore[arg-type]
-    client.listen("t", print, max_retries=2)  # type: ignore[call-arg]
+    client.listen("t", print, max_retries=2)  # type: ignore[arg-type]
 
 
 async def jobs_and_stages_keep_their_signatures(app: waybill.App) -> None:

@@ -116,9 +116,11 @@ export interface WorkOptions extends SubscriptionOptions, QueueOptions {}
 export interface ListenOptions extends SubscriptionOptions {
   /** Assigns the subscription to an execution in listings. It still receives all messages of the topic. */
   execution?: string | undefined;
+  /** Must be 1, the default, because a listener attempts each message once. For retries, use `observe`. */
+  maxRetries?: number | undefined;
 }
 
-export interface ObserveOptions extends WorkOptions, ListenOptions {
+export interface ObserveOptions extends WorkOptions, Omit<ListenOptions, "maxRetries"> {
   /**
    * Names the observer's durable queue. Only one worker can hold an id at a time. The default is a random UUID, which
    * leaves an orphaned queue when the observer stops.
@@ -172,7 +174,7 @@ export const rules = {
   signal: { ...request, id: signalId, replace: is.flag } satisfies is.Rules<SignalOptions>,
   status: { ...request, payload: is.flag },
   publish,
-  listen: { ...listen, ...queueRulesOf("listener") },
+  listen: { ...listen, ...queueRulesOf("listener"), maxRetries: is.rule("1 for a listener", (v) => v === 1) },
   observe: { ...observe, ...queueRulesOf("observer") },
   subscribe: { ...observe, ...queueRules },
   closeExecution: { ...request, final: is.record, onEnd: is.record } satisfies is.Rules<CloseExecutionOptions>,

@@ -6,7 +6,7 @@ import re
 import uuid
 from collections.abc import Collection, Mapping
 from datetime import timedelta
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 from opentelemetry.trace import TracerProvider
 
@@ -62,11 +62,16 @@ class _SubscriptionOptions(TypedDict, total=False):
     """The most handlers that this worker runs at once, up to 65,536. The default is 10, and 0 pauses delivery."""
 
 
-class ListenOptions(_SubscriptionOptions, ListenerQueueOptions, total=False):
-    """The options of `listen`."""
-
+class _TopicOptions(_SubscriptionOptions, ListenerQueueOptions, total=False):
     execution: str
     """An execution under which the subscription is listed. It does not affect which messages arrive."""
+
+
+class ListenOptions(_TopicOptions, total=False):
+    """The options of `listen`."""
+
+    max_retries: Literal[1]
+    """A listener attempts each message once, with or without this option. For retries, use `observe`."""
 
 
 class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
@@ -84,7 +89,7 @@ class StageOptions(HandlerOptions, RouteQueueOptions, total=False):
     """The options of `App.stage`."""
 
 
-class ObserveOptions(WorkOptions, ListenOptions, total=False):
+class ObserveOptions(WorkOptions, _TopicOptions, total=False):
     """The options of `observe`."""
 
     observer_id: str
@@ -216,6 +221,8 @@ def subscription_spec(kind: str, options: Mapping[str, object], **source: object
     """Return a subscription's entry in a registration. `source` has the fields that name its queue or topic."""
     check_known(kind, options, _OPTIONS_OF_KIND[kind])
     spec = {"kind": kind, **source, **_encode(options, is_observer=kind == "observe")}
+    if kind == "listen" and spec.get("max_retries", 1) != 1:
+        raise invalid(f"invalid max_retries {spec['max_retries']}: must be 1 for a listener; use observe for retries")
     if "observer_id" in spec:
         spec["ref"] = ":stable"  # ends the subscription's ref; otherwise the mesh would let a UUID expire
     elif kind == "observe" and "group" not in spec:
