@@ -77,7 +77,7 @@ func TestQueueDefinition_AcceptsEveryField(t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[wire.QueueDefinition]()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		name = cmp.Or(wire.ConfigNames[name], name)
-		isForNamedQueues := !slices.Contains([]string{"retention", "once_field", "backpressure", "max_failed"}, name)
+		isForNamedQueues := !slices.Contains([]string{"retention", "once_field", "backpressure", "max_failed", "run_concurrency"}, name)
 		if _, err := parseDefinition(`{"` + name + `": null}`); strings.Contains(fmt.Sprint(err), "unknown key") && !field.Anonymous && isForNamedQueues {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -392,10 +392,19 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 // VerbPermits is the verb with which one router shard requests the permits of SharedRates from another.
 const VerbPermits = "permits"
 
-// SharedRates holds the rate limits of a stage or of */ROUTE, which apply to all executions together.
+// The verbs with which router shards exchange the permits of the concurrency limits in SharedRates. Neither has a reply.
+const (
+	VerbConcurrencyReport = "concurrency-report"
+	VerbConcurrencyGrant  = "concurrency-grant"
+)
+
+// SharedRates holds the rate limits and concurrency limits of a stage or of */ROUTE, which apply to all executions together.
 type SharedRates struct {
 	RateLimit      protocol.RateLimit `json:"rate_limit,omitempty"`
 	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
+	// QueueConcurrency and GroupConcurrency are 0 below format.SharedConcurrency.
+	QueueConcurrency int `json:"queue_concurrency,omitempty"`
+	GroupConcurrency int `json:"group_concurrency,omitempty"`
 }
 
 // RateLimits holds the rate limits and group limits of a queue. They apply across all of its workers, and every
@@ -404,8 +413,8 @@ type RateLimits struct {
 	// RateLimit limits the deliveries of this queue alone, and GroupRateLimit those of each of its message groups.
 	RateLimit      protocol.RateLimit `json:"rate_limit,omitempty"`
 	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
-	// AllExecutions holds the rate limits that the queue shares with its route in the other executions.
+	// AllExecutions holds the limits that the queue shares with its route in the other executions.
 	AllExecutions SharedRates `json:"all_executions,omitzero"`
-	// GroupConcurrency limits the deliveries in flight of each message group.
+	// GroupConcurrency limits the deliveries in flight of each message group of this queue alone.
 	GroupConcurrency int `json:"group_concurrency,omitempty"`
 }

@@ -84,6 +84,13 @@ func OptionWarnings(o protocol.QueueOptions) (warnings []string) {
 	return warnings
 }
 
+// SharedOptionWarnings is like OptionWarnings for the options of a stage or of */ROUTE. Their group_concurrency limits a
+// FIFO group across executions.
+func SharedOptionWarnings(o protocol.QueueOptions) []string {
+	o.GroupConcurrency = 0
+	return OptionWarnings(o)
+}
+
 // OptionPatch maps the JSON names of QueueOptions to new values. The value null unsets an option.
 type OptionPatch map[string]json.RawMessage
 

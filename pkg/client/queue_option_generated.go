@@ -27,15 +27,21 @@ func PriorityField(value string) QueueOption { return option("priority_field", v
 // routes.
 func OnceField(value string) QueueOption { return option("once_field", value) }
 
-// QueueConcurrency limits the deliveries in flight across all workers. For a route, it applies to each execution
-// separately. Each worker has its own limit too. Only for routes, named queues and observers. Values: 1 to
-// 65,536. Default: no limit, or 10 for a named queue that no application declares.
+// QueueConcurrency limits the deliveries in flight across all workers. For a stage or a route in all executions,
+// it limits all executions together, and RunConcurrency limits each of them. Each worker has its own limit too.
+// Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit, or 10 for a named queue
+// that no application declares.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }
 
-// GroupConcurrency limits the deliveries in flight of each message group across all workers. For a route, it
-// applies to each execution separately. The messages without a group form one group. A FIFO group always has one
-// delivery at a time. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit.
+// GroupConcurrency limits the deliveries in flight of each message group across all workers. For a stage or a
+// route in all executions, a group's limit spans all executions. The messages without a group form one group. A
+// FIFO group has one delivery at a time in each queue. Only for routes, named queues and observers. Values: 1 to
+// 65,536. Default: no limit.
 func GroupConcurrency(n int) QueueOption { return option("group_concurrency", n) }
+
+// RunConcurrency limits a route's deliveries in flight in each execution, across all workers. It keeps one run
+// from taking all workers, or all of QueueConcurrency. Only for routes. Values: 1 to 65,536. Default: no limit.
+func RunConcurrency(n int) QueueOption { return option("run_concurrency", n) }
 
 // RateLimit limits the deliveries, including retries, that start in any period across all workers. They are
 // spread evenly, but with "100/1m,burst=20", 20 of them can start at once. For a stage or a route in all

@@ -134,6 +134,9 @@ const (
 	WaitRate   WaitReason = "rate"   // a rate limit delays a route
 	WaitSignal WaitReason = "signal" // see ExecutionStatus.Signals
 	WaitRoom   WaitReason = "room"   // other executions hold the memory or storage that it needs
+
+	// WaitConcurrency means that a route has reached its queue_concurrency, group_concurrency or run_concurrency.
+	WaitConcurrency WaitReason = "concurrency"
 )
 
 // SignalCounts counts an execution's signals by name. It has at most MaxStatusItems names.

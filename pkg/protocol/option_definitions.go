@@ -52,16 +52,23 @@ var optionDefinitions = []OptionDefinition{
 		remedy:  "publish with a deduplication id, or enqueue with a unique key",
 	},
 	{
-		Name: "queue_concurrency", Type: boundedType[int](FormInteger, 1, MaxConcurrency), Queues: durableQueues, Scope: perQueue,
+		Name: "queue_concurrency", Type: boundedType[int](FormInteger, 1, MaxConcurrency), Queues: durableQueues, Scope: perQueue + ", or a route in all executions",
 		Summary: "Limits the deliveries in flight across all workers.",
-		Details: "For a route, it applies to each execution separately. Each worker has its own limit too.",
+		Details: "For a stage or a route in all executions, it limits all executions together, and `run_concurrency` limits each of them. Each worker has its own limit too.",
 		Default: fmt.Sprintf("no limit, or %d for a named queue that no application declares", DefaultConcurrency),
 	},
 	{
-		Name: "group_concurrency", Type: boundedType[int](FormInteger, 1, MaxConcurrency), Queues: durableQueues, Scope: perGroup,
+		Name: "group_concurrency", Type: boundedType[int](FormInteger, 1, MaxConcurrency), Queues: durableQueues, Scope: perGroup + ", or of a route in all executions",
 		Summary: "Limits the deliveries in flight of each message group across all workers.",
-		Details: "For a route, it applies to each execution separately. The messages without a group form one group. A FIFO group always has one delivery at a time.",
+		Details: "For a stage or a route in all executions, a group's limit spans all executions. The messages without a group form one group. A FIFO group has one delivery at a time in each queue.",
 		Default: "no limit",
+	},
+	{
+		Name: "run_concurrency", Type: boundedType[int](FormInteger, 1, MaxConcurrency), Queues: routeQueues, Scope: perQueue,
+		Summary: "Limits a route's deliveries in flight in each execution, across all workers.",
+		Details: "It keeps one run from taking all workers, or all of `queue_concurrency`.",
+		Default: "no limit",
+		remedy:  "use queue_concurrency",
 	},
 	{
 		Name: "rate_limit", Type: rateType, Queues: durableQueues, Scope: perQueue + ", or a route in all executions",

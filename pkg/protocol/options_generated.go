@@ -35,14 +35,19 @@ type QueueOptions struct {
 	// payload. The value must be a string or an integer, unless the message has a once key of its own. Only for
 	// routes.
 	OnceField string `json:"once_field,omitempty"`
-	// QueueConcurrency limits the deliveries in flight across all workers. For a route, it applies to each execution
-	// separately. Each worker has its own limit too. Only for routes, named queues and observers. Values: 1 to
-	// 65,536. Default: no limit, or 10 for a named queue that no application declares.
+	// QueueConcurrency limits the deliveries in flight across all workers. For a stage or a route in all executions,
+	// it limits all executions together, and RunConcurrency limits each of them. Each worker has its own limit too.
+	// Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit, or 10 for a named queue
+	// that no application declares.
 	QueueConcurrency int `json:"queue_concurrency,omitempty"`
-	// GroupConcurrency limits the deliveries in flight of each message group across all workers. For a route, it
-	// applies to each execution separately. The messages without a group form one group. A FIFO group always has one
-	// delivery at a time. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit.
+	// GroupConcurrency limits the deliveries in flight of each message group across all workers. For a stage or a
+	// route in all executions, a group's limit spans all executions. The messages without a group form one group. A
+	// FIFO group has one delivery at a time in each queue. Only for routes, named queues and observers. Values: 1 to
+	// 65,536. Default: no limit.
 	GroupConcurrency int `json:"group_concurrency,omitempty"`
+	// RunConcurrency limits a route's deliveries in flight in each execution, across all workers. It keeps one run
+	// from taking all workers, or all of QueueConcurrency. Only for routes. Values: 1 to 65,536. Default: no limit.
+	RunConcurrency int `json:"run_concurrency,omitempty"`
 	// RateLimit limits the deliveries, including retries, that start in any period across all workers. They are
 	// spread evenly, but with "100/1m,burst=20", 20 of them can start at once. For a stage or a route in all
 	// executions, it limits all executions together, which take turns. A limit of one execution's route applies in
@@ -116,6 +121,7 @@ func (o QueueOptions) mergeFields(other QueueOptions) QueueOptions {
 	o.OnceField = cmp.Or(other.OnceField, o.OnceField)
 	o.QueueConcurrency = cmp.Or(other.QueueConcurrency, o.QueueConcurrency)
 	o.GroupConcurrency = cmp.Or(other.GroupConcurrency, o.GroupConcurrency)
+	o.RunConcurrency = cmp.Or(other.RunConcurrency, o.RunConcurrency)
 	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
 	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
 	o.Backpressure = cmp.Or(other.Backpressure, o.Backpressure)

@@ -65,6 +65,8 @@ func (o *ownedShard) serve(index int) error {
 	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
 	e.Raw("discarded", wire.OwnerSubject(o.Name(), wire.VerbDiscarded), o.HandleDiscarded)
 	e.Raw("permits", wire.OwnerSubject(o.Name(), wire.VerbPermits), o.HandleDemand)
+	e.Raw(wire.VerbConcurrencyReport, wire.OwnerSubject(o.Name(), wire.VerbConcurrencyReport), o.HandleConcurrencyReport)
+	e.Raw(wire.VerbConcurrencyGrant, wire.OwnerSubject(o.Name(), wire.VerbConcurrencyGrant), o.HandleConcurrencyGrant)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbExpire, o.ExpireSubscriber)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)

@@ -27,6 +27,9 @@ const (
 	JobEndings          Feature = "job-endings"
 	Labels              Feature = "labels"
 	StateValues         Feature = "state-values"
+	SharedConcurrency   Feature = "shared-concurrency"
+	DeclaredSchedules   Feature = "declared-schedules"
+	MetricsRole         Feature = "metrics-role"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -43,4 +46,7 @@ var features = []Requirement{
 	{JobEndings, 7, "A job can have an on_end job, and any on_end job can have arguments"},
 	{Labels, 7, "Runs and messages can have labels"},
 	{StateValues, 7, "A handler can set the state value of its run"},
+	{SharedConcurrency, 7, "A stage's queue_concurrency and group_concurrency span its runs; set run_concurrency first to limit each run"},
+	{DeclaredSchedules, 7, "An application declares its schedules in its code"},
+	{MetricsRole, 7, "A user can have the role metrics, which reads only /metrics"},
 }

@@ -283,8 +283,13 @@ func describeRateLimits(l wire.RateLimits) string {
 	add("rate limit", l.AllExecutions.RateLimit, " across executions")
 	add("group rate limit", l.GroupRateLimit, "")
 	add("group rate limit", l.AllExecutions.GroupRateLimit, " across executions")
-	if l.GroupConcurrency > 0 {
-		parts = append(parts, fmt.Sprintf("group concurrency %d", l.GroupConcurrency))
+	addCount := func(name string, limit int, extent string) {
+		if limit > 0 {
+			parts = append(parts, fmt.Sprintf("%s %d%s", name, limit, extent))
+		}
 	}
+	addCount("concurrency", l.AllExecutions.QueueConcurrency, " across executions")
+	addCount("group concurrency", l.GroupConcurrency, "")
+	addCount("group concurrency", l.AllExecutions.GroupConcurrency, " across executions")
 	return strings.Join(parts, ", ")
 }

@@ -45,8 +45,9 @@ const lazySignal = {
 };
 
 /**
- * The options of a stage. `rateLimit` and `groupRateLimit` apply to all runs together. Order, `queueConcurrency`,
- * `groupConcurrency` and `maxFailed` apply to each run.
+ * The options of a stage. `queueConcurrency`, `groupConcurrency` and the rate limits apply to all runs together, so a
+ * handler that awaits a run of its own stage can deadlock at the limit. Order, `runConcurrency` and `maxFailed` apply to
+ * each run.
  */
 export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOptions<S> {
   /** Replaces the app's codec. */

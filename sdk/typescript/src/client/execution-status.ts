@@ -5,7 +5,7 @@ export type ExecutionState = "open" | "running" | "succeeded" | "failed" | "canc
 export type EndReason = "failed_items" | "quota" | "deadline" | "requested";
 
 /** What delays an execution. `room` is memory or storage that other executions hold. Later versions can add values. */
-export type WaitReason = "worker" | "broker" | "pause" | "rate" | "signal" | "room";
+export type WaitReason = "worker" | "broker" | "pause" | "rate" | "concurrency" | "signal" | "room";
 
 /** A message that is held until a signal. */
 export interface AwaitedSignal {

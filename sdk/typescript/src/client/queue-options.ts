@@ -50,17 +50,24 @@ export interface QueueOptions {
    */
   onceField?: string | undefined;
   /**
-   * Limits the deliveries in flight across all workers. For a route, it applies to each execution separately. Each
-   * worker has its own limit too. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no
-   * limit, or 10 for a named queue that no application declares.
+   * Limits the deliveries in flight across all workers. For a stage or a route in all executions, it limits all
+   * executions together, and `runConcurrency` limits each of them. Each worker has its own limit too. Only for
+   * routes, named queues and observers. Values: 1 to 65,536. Default: no limit, or 10 for a named queue that no
+   * application declares.
    */
   queueConcurrency?: number | undefined;
   /**
-   * Limits the deliveries in flight of each message group across all workers. For a route, it applies to each
-   * execution separately. The messages without a group form one group. A FIFO group always has one delivery at a
-   * time. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit.
+   * Limits the deliveries in flight of each message group across all workers. For a stage or a route in all
+   * executions, a group's limit spans all executions. The messages without a group form one group. A FIFO group
+   * has one delivery at a time in each queue. Only for routes, named queues and observers. Values: 1 to 65,536.
+   * Default: no limit.
    */
   groupConcurrency?: number | undefined;
+  /**
+   * Limits a route's deliveries in flight in each execution, across all workers. It keeps one run from taking all
+   * workers, or all of `queueConcurrency`. Only for routes. Values: 1 to 65,536. Default: no limit.
+   */
+  runConcurrency?: number | undefined;
   /**
    * Limits the deliveries, including retries, that start in any period across all workers. They are spread evenly,
    * but with `100/1m,burst=20`, 20 of them can start at once. For a stage or a route in all executions, it limits
@@ -156,6 +163,7 @@ export interface QueueOptions {
 /** The options of a named queue. They apply to all of its jobs together, across all workers. */
 export type JobQueueOptions = Omit<QueueOptions,
   | "onceField"
+  | "runConcurrency"
   | "backpressure"
   | "maxFailed"
   | "retentionMs"
@@ -225,6 +233,10 @@ export const definitions: Readonly<Record<keyof QueueOptions, Definition>> = {
   groupConcurrency: {
     wireName: "group_concurrency", form: "integer", min: 1, max: 65536,
     queues: ["route", "named queue", "observer"],
+  },
+  runConcurrency: {
+    wireName: "run_concurrency", form: "integer", min: 1, max: 65536,
+    queues: ["route"],
   },
   rateLimit: {
     wireName: "rate_limit", form: "rate",

@@ -214,7 +214,11 @@ func Warnings(w *wire.Worker) []string {
 	var warnings []string
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
-		for _, warning := range wire.OptionWarnings(sub.Stored.QueueOptions) {
+		warningsOf := wire.OptionWarnings
+		if sub.Execution == scope.AllExecutions {
+			warningsOf = wire.SharedOptionWarnings
+		}
+		for _, warning := range warningsOf(sub.Stored.QueueOptions) {
 			if sub.Shared() != (protocol.QueueOptions{}) { // a subscriber without options has not caused it
 				warnings = append(warnings, sub.Queue+": "+warning)
 			}

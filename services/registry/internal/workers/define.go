@@ -60,10 +60,7 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
-	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(route.Options.Merge(next)), overrides, unsupported)}
-	if _, isShared := scope.RouteOfAllExecutions(queue); !isShared && scope.ExecutionOf(queue) != "" && next.RateLimit+next.GroupRateLimit != "" {
-		reply.Warnings = append(reply.Warnings, "a rate limit of one execution does not replace that of its stage or of */"+scope.Template(queue)+", which also applies")
-	}
+	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(optionWarnings(queue, route.Options.QueueOptions, next), overrides, unsupported)}
 	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}
@@ -78,6 +75,21 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	}
 	// An earlier identical request may not have reached the shards.
 	return reply, d.shards.SetOptions(ctx, wire.SetOptionsRequest{Queue: queue, Options: doc.Options})
+}
+
+// optionWarnings describes the options of a definition that may not have the intended effect. inherited holds the options
+// of the queue's route in all executions.
+func optionWarnings(queue string, inherited, defined protocol.QueueOptions) []string {
+	merged := inherited.Merge(defined)
+	if _, isShared := scope.RouteOfAllExecutions(queue); isShared {
+		return wire.SharedOptionWarnings(merged)
+	}
+	merged.GroupConcurrency = defined.GroupConcurrency // an inherited one spans the executions
+	warnings := wire.OptionWarnings(merged)
+	if scope.ExecutionOf(queue) != "" && defined.RateLimit+defined.GroupRateLimit != "" {
+		warnings = append(warnings, "a rate limit of one execution does not replace that of its stage or of */"+scope.Template(queue)+", which also applies")
+	}
+	return warnings
 }
 
 // patchOptions returns the valid, normalized result of a patch. It validates the result together with the options that

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -55,6 +56,18 @@ func (c *Inventory) Covers(applications []string) bool {
 		hasWorker = hasWorker || found
 	}
 	return !c.isActive || hasWorker || c.Clock.Now-c.waitingSince >= workers.Timeout
+}
+
+// HasIdentified reports whether each handler of an application that a previous owner has started is now a delivery of the
+// shard, or has stopped. A token does not identify its route and group, so a handler whose message the shard does not have
+// could count toward any concurrency limit of its worker's applications.
+func (c *Inventory) HasIdentified(application string) bool {
+	for _, s := range c.Auditor.Tracker.Strays.byToken {
+		if slices.Contains(s.suspectedApplications, application) {
+			return false
+		}
+	}
+	return c.Covers([]string{application})
 }
 
 // Changes returns a number that increases whenever the result of Covers may have changed.
@@ -126,6 +139,19 @@ func (c *Inventory) applyReport(w *workers.Worker, running map[Token]bool) {
 	for t := range running {
 		if execution := t.Worker ^ workerHash(w.ID); execution != 0 && strays.byToken[t] == nil {
 			strays.add(t, w, execution, c.began, s.Timeout, c.Clock.Now)
+			if !c.isResumed(t) {
+				strays.byToken[t].suspectedApplications = s.Applications
+			}
 		}
 	}
+}
+
+// isResumed reports whether the shard tracks the delivery t as its own.
+func (c *Inventory) isResumed(t Token) bool {
+	e := c.Auditor.Stores.Entry(t.Key)
+	if e == nil {
+		return false
+	}
+	d, inFlight := DeliveryOf(e)
+	return inFlight && d.token == t
 }

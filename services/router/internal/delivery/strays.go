@@ -31,6 +31,10 @@ type stray struct {
 	addedAt   int64
 	reportAt  int64 // when the next report is due
 	omittedAt int64 // when a report first omitted it, or 0
+
+	releasePermits func() // see queue.Limiter.KeepPermits; may be nil
+	// suspectedApplications holds the applications of its worker if the shard does not know the handler's route and group.
+	suspectedApplications []string
 }
 
 // Count returns the number of an execution's strays.
@@ -44,11 +48,13 @@ func (ss *Strays) add(t Token, w *workers.Worker, execution uint32, sent, timeou
 	if ss.byToken == nil {
 		ss.byToken, ss.counts = make(map[Token]*stray), make(map[uint32]int)
 	}
-	if ss.byToken[t] == nil {
-		ss.counts[execution]++
-	}
 	timeout = min(timeout, math.MaxInt64/2)
 	s := &stray{worker: w, execution: execution, timeout: timeout, deadline: sent + w.TimeoutGrace.Load() + timeout, addedAt: now}
+	if previous := ss.byToken[t]; previous != nil {
+		s.releasePermits = previous.releasePermits
+	} else {
+		ss.counts[execution]++
+	}
 	ss.byToken[t] = s
 	ss.alarms.Set(t, min(s.deadline, now+strayCheckInterval))
 }
@@ -64,6 +70,9 @@ func (ss *Strays) end(t Token) {
 	}
 	delete(ss.byToken, t)
 	ss.alarms.Remove(t)
+	if s.releasePermits != nil {
+		s.releasePermits()
+	}
 	ss.counts[s.execution]--
 	if ss.counts[s.execution] == 0 {
 		delete(ss.counts, s.execution)
@@ -114,6 +123,14 @@ func (ss *Strays) applyReport(w *workers.Worker, running map[Token]bool, request
 func (tr *Tracker) watch(d *Delivery) {
 	if execution := executionHash(scope.ExecutionOf(d.Queue.Name)); execution != 0 {
 		tr.Strays.add(d.token, d.Consumer.Worker, execution, d.Started, d.timeout, tr.Clock.Now)
+	}
+}
+
+// abandon is like watch for a delivery that is about to end. The stray keeps its permits of shared concurrency limits.
+func (tr *Tracker) abandon(d *Delivery) {
+	tr.watch(d)
+	if s := tr.Strays.byToken[d.token]; s != nil && s.releasePermits == nil {
+		s.releasePermits = d.Queue.Limiter.KeepPermits(d.Entry)
 	}
 }
 

@@ -53,8 +53,11 @@ func (tr *Tracker) handleDeadline(d *Delivery) {
 	}
 }
 
-// isExclusive reports whether other deliveries must wait for d's handler: those of its FIFO group or its unique key.
-func (d *Delivery) isExclusive() bool { return d.Queue.IsFIFO() || d.Entry.Unique }
+// isExclusive reports whether other deliveries must wait for d's handler: those of its FIFO group, its unique key or a
+// shared concurrency limit.
+func (d *Delivery) isExclusive() bool {
+	return d.Queue.IsFIFO() || d.Entry.Unique || d.Queue.Limiter.HasSharedConcurrency()
+}
 
 // confirmTimeout records that the worker has reported the timeout of the delivery t, in case t is already overdue.
 func (tr *Tracker) confirmTimeout(t Token) {

@@ -266,7 +266,7 @@ func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 	case inFlight && d.stage != stageRunning:
 		return false
 	case inFlight:
-		tr.watch(d)
+		tr.abandon(d)
 		tr.releaseCapacity(d)
 		tr.Free(e)
 	default:
@@ -288,7 +288,7 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 		tr.Backlog.Unlink(e)
 		tr.Queues.Of(e).MarkFinished(e)
 	case d.stage == stageRunning:
-		tr.watch(d)
+		tr.abandon(d)
 		tr.releaseCapacity(d)
 		q := d.Queue
 		tr.Free(e)

@@ -82,7 +82,7 @@ func (mt *Meter) Measure(m *room.Run) bool {
 	m.IsMoving, m.IsBlocked = m.Progress.Observe(successes, setbacks, t.Clock.Now) && isMoving, slices.Contains(reasons, protocol.WaitRoom)
 	m.IsOversized = r.isOutOfQuota() || m.IsOversized && r.State == protocol.ExecutionOpen
 	needsOther := func(w protocol.WaitReason) bool {
-		return w != protocol.WaitRoom && w != protocol.WaitSignal && w != protocol.WaitRate
+		return w != protocol.WaitRoom && w != protocol.WaitSignal && w != protocol.WaitRate && w != protocol.WaitConcurrency
 	}
 	switch {
 	case r.State == protocol.ExecutionFailed, m.IsOversized:

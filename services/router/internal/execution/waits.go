@@ -50,6 +50,8 @@ func (ct *counter) waitOf(r *run, name string) (_ protocol.WaitReason, isMoving 
 		return protocol.WaitRoom, isMoving
 	case max(ct.held(name), ct.Items.Counts(name).Pending)-int64(q.InFlight()) <= ct.countBlocked(r, name):
 		return "", isMoving
+	case gate == queue.GateConcurrency, gate == queue.GateOpen && q.Limiter.HoldsForConcurrency():
+		return protocol.WaitConcurrency, true
 	case gate == queue.GateRate, gate == queue.GateOpen && q.Limiter.HasThrottledMessages():
 		return protocol.WaitRate, true
 	case gate.IsFlowControl(), gate == queue.GatePaused, gate == queue.GateWorker:

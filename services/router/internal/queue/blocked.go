@@ -26,7 +26,7 @@ func (jr *JobRouter) BlockedEntries(q *Queue, received []*broker.Entry, movable 
 	isBlocked := func(e *broker.Entry) bool {
 		return waiting[e] || StateOf(e) == StatePaused && e.Due-jr.Clock.Wall >= int64(BlockedAfter) ||
 			q.Limiter.limitsGroups() && (q.IsFIFO() || StateOf(e) == StateReady) && q.Limiter.groups.holds(e) &&
-				!q.Limiter.groups.permits.IsProbing(q.GroupID(e))
+				!q.Limiter.groups.permits.IsProbing(q.GroupID(e)) && !q.Limiter.groups.handlers.IsProbing(q.GroupID(e))
 	}
 	groups := make(map[uint64]bool) // whether the group's next entry belongs to the result
 	for _, e := range received {

@@ -21,7 +21,7 @@ const expiryMargin = int64(time.Minute)
 // allowsPrefetch reports whether the messages of q may wait in a worker. Waiting deliveries could start in a burst that
 // exceeds a rate limit, and no message of a higher priority could pass them.
 func (q *Queue) allowsPrefetch() bool {
-	return !q.Limiter.limitsRate() && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
+	return !q.Limiter.LimitsRate() && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
 }
 
 // maxDepth returns the largest depth at which e may be delivered. A message with a unique key stays in the shard, where
@@ -138,11 +138,17 @@ func (c *Consumer) hasFreeSlot(now int64) bool {
 	return !c.claim.lacksFreeSlot() && c.hasRoom(0, now) && !c.Worker.IsFull()
 }
 
+// usableDepth returns maxDepth, or 0 if the window of c's user is half full. The rest is for the user's idle workers.
+func (c *Consumer) usableDepth(maxDepth int) int {
+	if c.window.isHalfFull(c) {
+		return 0
+	}
+	return maxDepth
+}
+
 // reserve reports whether c can receive a delivery of at most maxDepth now, and reserves a slot if c needs one.
 func (c *Consumer) reserve(maxDepth int, now int64) bool {
-	if c.window.isHalfFull(c) {
-		maxDepth = 0 // the rest is for the user's idle workers
-	}
+	maxDepth = c.usableDepth(maxDepth)
 	if c.accepts(maxDepth, now) {
 		return c.claim == nil || c.claim.reserve(maxDepth)
 	}

@@ -160,7 +160,7 @@ func (q *Queue) resort(update func()) {
 		running = q.table.Tracker.EntriesInFlight(q)
 	}
 	for _, e := range running {
-		q.Limiter.groups.addRunning(e, -1)
+		q.Limiter.endHandler(e)
 	}
 	q.requeueDeferred(false)
 	isFIFO := q.IsFIFO()
@@ -176,6 +176,6 @@ func (q *Queue) resort(update func()) {
 		q.enableGroups()
 	}
 	for _, e := range running {
-		q.Limiter.groups.addRunning(e, 1)
+		q.Limiter.beginHandler(e)
 	}
 }

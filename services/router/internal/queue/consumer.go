@@ -3,6 +3,7 @@ package queue
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -135,6 +136,9 @@ func (r *consumerRing) pickConsumer(e *broker.Entry, now int64) *Consumer {
 
 // pickMatchingConsumer is like pickConsumer, but skips the consumers for which match, unless it is nil, returns false.
 func (r *consumerRing) pickMatchingConsumer(e *broker.Entry, now int64, match func(*Consumer) bool) *Consumer {
+	if r.lacksHandlerPermit(e, now, match) {
+		return nil
+	}
 	next := r.nextConsumer
 	c := r.reserveConsumer(e, now, match)
 	if c != nil && c.Source.Limiter.lacksGroupPermit(e) {
@@ -142,6 +146,18 @@ func (r *consumerRing) pickMatchingConsumer(e *broker.Entry, now int64, match fu
 		return nil
 	}
 	return c
+}
+
+// lacksHandlerPermit reports whether a shared concurrency limit prevents the delivery of e. It demands no permit while no
+// consumer would accept e, apart from its slot.
+func (r *consumerRing) lacksHandlerPermit(e *broker.Entry, now int64, match func(*Consumer) bool) bool {
+	if len(r.Consumers) == 0 || !r.Consumers[0].Source.Limiter.HasSharedConcurrency() {
+		return false
+	}
+	q := r.Consumers[0].Source
+	maxDepth := q.maxDepth(e)
+	accepts := func(c *Consumer) bool { return (match == nil || match(c)) && c.accepts(c.usableDepth(maxDepth), now) }
+	return !slices.ContainsFunc(r.Consumers, accepts) || !q.Limiter.admitsHandler(e)
 }
 
 // reserveConsumer is like pickMatchingConsumer, but needs no permit. It prefers an idle consumer to one at which e would

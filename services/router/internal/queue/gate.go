@@ -17,11 +17,12 @@ const (
 	GateRoom                     // its execution may not grow
 	GateBusy                     // it waits for work in progress, such as a transfer, a recovery or retry decisions
 	GateRate                     // its rate limit is used up
+	GateConcurrency              // its route has reached a concurrency limit, in its execution or in all of them
 )
 
 // IsByDesign reports whether the messages behind g are meant to wait, so that their queue is not stalled.
 func (g Gate) IsByDesign() bool {
-	return g == GatePaused || g == GateHeld || g == GateRate || g.IsFlowControl()
+	return g == GatePaused || g == GateHeld || g == GateRate || g == GateConcurrency || g.IsFlowControl()
 }
 
 // IsFlowControl reports whether the queue's execution holds the messages back, so that more workers would not help.
@@ -69,6 +70,8 @@ func (q *Queue) firstGate(isDispatch bool) Gate {
 		return GateBusy
 	case isDispatch && q.Limiter.throttle(), !isDispatch && q.Limiter.IsThrottled():
 		return GateRate
+	case isDispatch && q.atConcurrencyLimit(), !isDispatch && q.awaitsConcurrency():
+		return GateConcurrency
 	default:
 		return GateOpen
 	}

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/concurrency"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
@@ -10,10 +11,11 @@ import (
 // a group that has reached a limit in their lists, so that other groups pass them.
 type groupLimiter struct {
 	owner       *Queue
-	pace        pace.Pace         // of the queue's own limit
-	permits     *routerate.Member // of the limit that all executions share, or nil
-	concurrency int               // 0 if unlimited
-	floor       int64             // the paidUntil that a previous owner of the shard may have left for any group, or 0
+	pace        pace.Pace           // of the queue's own limit
+	permits     *routerate.Member   // of the limit that all executions share, or nil
+	concurrency int                 // of the queue's own limit; 0 if unlimited
+	handlers    *concurrency.Member // of the group_concurrency that all executions share, or nil
+	floor       int64               // the paidUntil that a previous owner of the shard may have left for any group, or 0
 	byID        map[uint64]*groupUsage
 }
 
@@ -28,7 +30,14 @@ type groupUsage struct {
 	isHeld    bool
 }
 
-func (gl *groupLimiter) isLimited() bool { return gl.limitsRate() || gl.concurrency > 0 }
+func (gl *groupLimiter) isLimited() bool {
+	return gl.limitsRate() || gl.concurrency > 0 || gl.handlers != nil
+}
+
+// isAtConcurrency reports whether the queue's own or the shared group_concurrency holds g back.
+func (gl *groupLimiter) isAtConcurrency(g *groupUsage) bool {
+	return gl.concurrency > 0 && int(g.running) >= gl.concurrency || gl.handlers.IsWaiting(g.id)
+}
 
 func (gl *groupLimiter) limitsRate() bool { return gl.pace.Interval > 0 || gl.permits != nil }
 
@@ -113,7 +122,7 @@ func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
 func (gl *groupLimiter) update(g *groupUsage) {
 	tb := gl.owner.table
 	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.Lead
-	if isHeld := now < wakeAt || gl.permits.IsWaiting(g.id) || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
+	if isHeld := now < wakeAt || gl.permits.IsWaiting(g.id) || gl.isAtConcurrency(g); isHeld != g.isHeld {
 		g.isHeld = isHeld
 		if gl.setHeld(g.id, isHeld) && !isHeld {
 			g.keepUntil = now + gl.pace.Slack
@@ -189,7 +198,7 @@ func (l *Limiter) limitsGroups() bool { return l != nil && l.groups.isLimited() 
 func (q *Queue) BeginDelivery(e *broker.Entry) {
 	q.inFlight++
 	if q.Limiter != nil {
-		q.Limiter.groups.addRunning(e, 1)
+		q.Limiter.beginHandler(e)
 	}
 }
 
@@ -197,6 +206,6 @@ func (q *Queue) BeginDelivery(e *broker.Entry) {
 func (q *Queue) EndDelivery(e *broker.Entry) {
 	q.inFlight--
 	if q.Limiter != nil {
-		q.Limiter.groups.addRunning(e, -1)
+		q.Limiter.endHandler(e)
 	}
 }

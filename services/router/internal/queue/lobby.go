@@ -140,7 +140,7 @@ func (q *Queue) awaitsTurn() bool {
 		return true
 	}
 	switch q.Gate() {
-	case GateOpen, GateBusy, GateRoom, GateRate:
+	case GateOpen, GateBusy, GateRoom, GateRate, GateConcurrency:
 		return q.ready.Available() > 0 || q.Staged() > 0 || q.IsRecovering()
 	default:
 		return false

@@ -40,8 +40,16 @@ func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
 	return Policy{QueueOptions: o, FIFO: o.Type == protocol.TypeFIFO, hasBackoffMs: hasBackoffMs}
 }
 
-// LimitsConcurrency reports whether the option queue_concurrency or group_concurrency is set.
-func (p Policy) LimitsConcurrency() bool { return p.QueueConcurrency > 0 || p.GroupConcurrency > 0 }
+// LimitsConcurrency reports whether the option queue_concurrency, group_concurrency or run_concurrency is set.
+func (p Policy) LimitsConcurrency() bool {
+	return p.QueueConcurrency > 0 || p.GroupConcurrency > 0 || p.RunConcurrency > 0
+}
+
+// maxInFlight returns the lower of queue_concurrency and run_concurrency, or 0 if neither is set. A queue_concurrency that
+// all executions share also limits each of them.
+func (p Policy) maxInFlight() int {
+	return min(cmp.Or(p.QueueConcurrency, p.RunConcurrency), cmp.Or(p.RunConcurrency, p.QueueConcurrency))
+}
 
 // AdjustedForBroker returns p with the default backoff of q's broker, if that is a fixed delay. The delay replaces an
 // unset backoff_ms, and stays constant unless another backoff option is set.
@@ -187,9 +195,10 @@ func (q *Queue) Membership(e *broker.Entry) message.Membership {
 	return m
 }
 
-// atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
+// atConcurrencyLimit reports whether the queue's own deliveries use up its queue_concurrency or run_concurrency.
 func (q *Queue) atConcurrencyLimit() bool {
-	return q.Policy.QueueConcurrency > 0 && q.InFlight() >= q.Policy.QueueConcurrency
+	limit := q.Policy.maxInFlight()
+	return limit > 0 && q.InFlight() >= limit
 }
 
 // ClearOptions drops the options of a queue that is being deleted.

@@ -53,7 +53,7 @@ type Queue struct {
 	Options   *wire.StoredOptions // set explicitly by subscribers, including those of its route; replaced, never modified
 	Policy    *Policy             // shared between queues; replaced, never modified
 
-	Limiter *Limiter // nil unless the queue has a rate limit or a group limit
+	Limiter *Limiter // nil unless the queue has a rate limit, a group limit or a shared concurrency limit
 
 	pressure lazy[Pressure] // unset unless a route of the queue's execution has backpressure
 
@@ -162,7 +162,7 @@ func (q *Queue) TotalConcurrency() int {
 			n += c.Concurrency
 		}
 	}
-	return min(n, cmp.Or(q.Policy.QueueConcurrency, n))
+	return min(n, cmp.Or(q.Policy.maxInFlight(), n))
 }
 
 // prefetchLimit returns how many bodies to load ahead of delivery, in proportion to the queue's

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
 
-// Limiter enforces the rate limits and the group limits of one queue. A queue without them has a nil Limiter, on which
-// the exported methods may be called. All times are clock.Clock values.
+// Limiter enforces the rate limits, group limits and shared concurrency limits of one queue. A queue without them has a nil
+// Limiter, on which the exported methods may be called. All times are clock.Clock values.
 type Limiter struct {
 	owner     *Queue
 	pace      pace.Pace // of the queue's own limit
@@ -17,6 +17,7 @@ type Limiter struct {
 	hasTimer  bool
 	permits   *routerate.Member // of the limit that all executions share, or nil
 	groups    groupLimiter
+	handlers  sharedConcurrency
 	shared    wire.SharedRates
 }
 
@@ -34,19 +35,23 @@ func (l *Limiter) Limits() wire.RateLimits {
 // theirs. A wait that has begun continues, but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
 	p := *q.Policy
-	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
+	mayShare := p.QueueConcurrency > 0 && tb.sharesConcurrency && RouteOf(q.Name) != ""
+	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 && !mayShare {
 		return
 	}
 	var shared wire.SharedRates
 	if RouteOf(q.Name) != "" {
 		own := q.OwnOptions()
 		p.RateLimit, p.GroupRateLimit, shared = own.RateLimit, own.GroupRateLimit, tb.SharedRates(q.Name)
+		if tb.sharesConcurrency {
+			p.GroupConcurrency = own.GroupConcurrency
+		}
 	}
 	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}, shared: shared}
 	if !p.FIFO { // a FIFO group has one delivery at a time
 		l.groups.concurrency = p.GroupConcurrency
 	}
-	if q.Limiter.Limits() != l.Limits() {
+	if q.Limiter.Limits() != l.Limits() || q.Limiter.HasSharedConcurrency() && q.Limiter.handlers.isSerial != p.Serial.Value {
 		tb.replaceLimiter(q, l)
 	}
 	if q.Limiter.limitsGroups() {
@@ -65,11 +70,13 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 	var previous map[uint64]*groupUsage
 	if q.Limiter != nil {
 		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.Exhausted(tb.Clock.Now))), q.Limiter.groups.byID
-		l.permits, l.groups.permits = q.Limiter.permits, q.Limiter.groups.permits
+		l.permits, l.groups.permits, l.handlers = q.Limiter.permits, q.Limiter.groups.permits, q.Limiter.handlers
 		tb.removeRateTimers(q)
 	}
 	l.permits = tb.joinPermits(l.permits, routeRateKeyPrefix+RouteOf(q.Name), l.shared.RateLimit, permitQueue{q})
 	l.groups.permits = tb.joinPermits(l.groups.permits, groupRateKeyPrefix+RouteOf(q.Name), l.shared.GroupRateLimit, groupPermitQueue{q})
+	l.handlers.join(q, l.shared)
+	l.groups.handlers = l.handlers.groups
 	l.groups.open(previous)
 	if q.Limiter = l; l.Limits() == (wire.RateLimits{}) {
 		q.Limiter = nil
@@ -83,8 +90,8 @@ func (l *Limiter) charge(e *broker.Entry) {
 	l.permits.Spend(0)
 }
 
-// limitsRate reports whether l enforces any rate limit.
-func (l *Limiter) limitsRate() bool {
+// LimitsRate reports whether l enforces any rate limit.
+func (l *Limiter) LimitsRate() bool {
 	return l != nil && (l.pace.Interval > 0 || l.permits != nil || l.groups.limitsRate())
 }
 

@@ -11,17 +11,22 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
 
-// These prefixes, followed by a route, are the keys of its rate_limit and group_rate_limit in package routerate.
+// These prefixes, followed by a route, are the keys of its limits and group limits in the packages routerate and
+// concurrency.
 const (
 	routeRateKeyPrefix = "*/"
 	groupRateKeyPrefix = "groups/"
 )
 
-// SharedRates returns the rate limits that the named queue shares with its route in the other executions. The options of
+// SharedRates returns the limits that the named queue shares with its route in the other executions. The options of
 // one execution do not change them.
 func (tb *Table) SharedRates(name string) wire.SharedRates {
 	o := tb.WithRouteOptions(name, &noOptions)
-	return wire.SharedRates{RateLimit: pace.New(o.RateLimit, 0).Limit, GroupRateLimit: pace.New(o.GroupRateLimit, 0).Limit}
+	shared := wire.SharedRates{RateLimit: pace.New(o.RateLimit, 0).Limit, GroupRateLimit: pace.New(o.GroupRateLimit, 0).Limit}
+	if tb.sharesConcurrency {
+		shared.QueueConcurrency, shared.GroupConcurrency = o.QueueConcurrency, o.GroupConcurrency
+	}
+	return shared
 }
 
 // joinPermits returns the member of q that enforces limit, or nil if limit is empty. It reuses the current member, which

@@ -42,11 +42,9 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 // capacity. It reports whether it made progress: it delivered a message, set one aside for busy
 // consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
-	if q.firstGate(true) != GateOpen {
-		return false
-	}
 	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency, or a group's.
-	if q.atConcurrencyLimit() || q.Policy.LimitsConcurrency() && q.IsRecovering() {
+	isOpen := q.firstGate(true) == GateOpen && (!q.Policy.LimitsConcurrency() || !q.IsRecovering())
+	if q.Limiter.noteDispatch(isOpen); !isOpen {
 		return false
 	}
 	if q.reorders() && !q.prefetchesExtra && !q.IsFIFO() {

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/concurrency"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -74,6 +75,8 @@ type Table struct {
 	Rates RateHistory
 	// Permits obtains the permits of the rate limits that routes share among all executions.
 	Permits routerate.Requester
+	// Concurrency obtains the permits of the concurrency limits that routes share among all executions.
+	Concurrency concurrency.Holder
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool
@@ -83,7 +86,8 @@ type Table struct {
 	// published meanwhile.
 	UncommittedMigrations int
 
-	staleRateTimers int // an estimate; see removeRateTimers
+	staleRateTimers   int  // an estimate; see removeRateTimers
+	sharesConcurrency bool // see ShareConcurrency
 
 	byName        map[string]*Queue
 	byRoute       map[string]map[*Queue]struct{} // the queues of executions, without empty sets
@@ -215,6 +219,7 @@ func (tb *Table) Remove(q *Queue) {
 	if q.Limiter != nil {
 		q.Limiter.permits.Leave()
 		q.Limiter.groups.permits.Leave()
+		q.Limiter.handlers.leave()
 		tb.removeRateTimers(q)
 		q.Limiter = nil
 	}

@@ -75,7 +75,7 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 			w.Busy += n
 		}
 	}
-	add(q.Limiter.heldCount(), q.Limiter.IsIssuerUnavailable())
+	add(q.Limiter.heldCount(), q.Limiter.IsIssuerUnavailable() || q.Limiter.IsConcurrencyUnavailable())
 	for _, list := range q.filtering.Get().deferred {
 		add(list.Available(), !list.isRefused() && slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
 	}

@@ -22,6 +22,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.items.Open()
 	sh.stores.Open(sh.builtinStore, led.Epoch())
 	sh.queues.Open()
+	sh.shareConcurrency()
 	sh.issuer.Open()
 	sh.queues.Draining = sh.handle.opensDraining
 	if l := sh.env.Limits.Limits; l.QueueMessages > 0 || l.QueueBytes > 0 {

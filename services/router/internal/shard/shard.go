@@ -31,6 +31,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/concurrency"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/remote"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
@@ -73,6 +74,8 @@ type shard struct {
 	keys      staging.UniqueKeys
 	reviser   staging.Reviser
 	issuer    routerate.Issuer
+
+	concurrency concurrency.Issuer
 
 	tracker     delivery.Tracker
 	sender      delivery.Sender

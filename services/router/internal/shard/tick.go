@@ -83,6 +83,9 @@ func (sh *shard) newSteps() []step {
 		{run: sh.remote.Appender.Tick, deadline: sh.remote.Appender.NextDeadline, isRemote: true},
 		{run: sh.issuer.Tick, deadline: sh.issuer.NextDeadline},
 		{run: sh.queues.Permits.Tick, deadline: sh.queues.Permits.NextDeadline},
+		{run: sh.shareConcurrency},
+		{run: sh.concurrency.Tick, deadline: sh.concurrency.NextDeadline},
+		{run: sh.queues.Concurrency.Tick, deadline: sh.queues.Concurrency.NextDeadline},
 		{run: sh.dispatchRound, deadline: sh.sender.NextDeadline},
 
 		// Examine and record the result.
@@ -161,6 +164,7 @@ func (sh *shard) resumeRecovery() {
 func (sh *shard) dispatchRound() {
 	hasMore := sh.dispatch()
 	hasMore = sh.queues.Permits.Flush() || hasMore
+	hasMore = sh.queues.Concurrency.Flush() || hasMore
 	sh.queues.Routes.ReleaseUnusedSlots(hasMore)
 	sh.hasMoreWork = sh.hasMoreWork || hasMore
 }

@@ -28,6 +28,7 @@ func (sh *shard) wire() {
 	sh.wireQueues()
 	sh.wireReviser()
 	sh.wireRouteRates()
+	sh.wireRouteConcurrency()
 	sh.wireDelivery()
 	sh.wireFailure()
 	sh.wireTopics()

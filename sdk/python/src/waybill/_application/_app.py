@@ -225,9 +225,10 @@ class App:
 
         `max_failed` is the number of this stage's failed items that each run may skip; see `StageOptions`.
 
-        `rate_limit` and `group_rate_limit` apply to all runs together, which take turns. Order, `queue_concurrency` and
-        `group_concurrency` apply to each run. Unless `backpressure` is False, the stage waits while a stage that it
-        feeds has a large backlog in the same run. Only a worker declares a stage's options.
+        `queue_concurrency`, `group_concurrency` and the rate limits apply to all runs together, which take turns. A
+        handler that awaits a run of its own stage can therefore deadlock at the limit. Order and `run_concurrency`
+        apply to each run. Unless `backpressure` is False, the stage waits while a stage that it feeds has a large
+        backlog in the same run. Only a worker declares a stage's options.
         """
         if callable(name):
             raise invalid("the decorator has no parentheses: write @app.stage()")

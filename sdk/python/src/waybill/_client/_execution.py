@@ -173,7 +173,7 @@ class ExecutionStatus(ExecutionCounts):
     resumable_until: datetime | None = None
     """When a failed execution loses its results and waiting messages. None if a redrive or skip cannot resume it."""
     waits_for: tuple[str, ...] = ()
-    """What delays the execution: `worker`, `broker`, `pause`, `rate`, `signal` or `room`. More may be added."""
+    """What delays the execution: `worker`, `broker`, `pause`, `rate`, `concurrency`, `signal`, `room` or a new one."""
     memory_bytes: int = 0
     """The estimated part of the memory quota that the execution holds."""
     storage_bytes: int = 0

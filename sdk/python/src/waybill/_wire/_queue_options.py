@@ -44,13 +44,15 @@ class JobQueueOptions(ListenerQueueOptions, total=False):
     """Takes each message's priority from this field of its JSON payload. It has no effect without `max_priority`.
     Only for routes and named queues."""
     queue_concurrency: int
-    """Limits the deliveries in flight across all workers. For a route, it applies to each execution separately. Each
-    worker has its own limit too. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no
-    limit, or 10 for a named queue that no application declares."""
+    """Limits the deliveries in flight across all workers. For a stage or a route in all executions, it limits all
+    executions together, and `run_concurrency` limits each of them. Each worker has its own limit too. Only for
+    routes, named queues and observers. Values: 1 to 65,536. Default: no limit, or 10 for a named queue that no
+    application declares."""
     group_concurrency: int
-    """Limits the deliveries in flight of each message group across all workers. For a route, it applies to each
-    execution separately. The messages without a group form one group. A FIFO group always has one delivery at a
-    time. Only for routes, named queues and observers. Values: 1 to 65,536. Default: no limit."""
+    """Limits the deliveries in flight of each message group across all workers. For a stage or a route in all
+    executions, a group's limit spans all executions. The messages without a group form one group. A FIFO group
+    has one delivery at a time in each queue. Only for routes, named queues and observers. Values: 1 to 65,536.
+    Default: no limit."""
     rate_limit: str
     """Limits the deliveries, including retries, that start in any period across all workers. They are spread evenly,
     but with `100/1m,burst=20`, 20 of them can start at once. For a stage or a route in all executions, it limits
@@ -98,6 +100,9 @@ class JobQueueOptions(ListenerQueueOptions, total=False):
 class RouteQueueOptions(TypedDict, total=False):
     """The options of a stage that a job lacks, except `once_field`, which is a parameter of `App.stage`."""
 
+    run_concurrency: int
+    """Limits a route's deliveries in flight in each execution, across all workers. It keeps one run from taking all
+    workers, or all of `queue_concurrency`. Only for routes. Values: 1 to 65,536. Default: no limit."""
     backpressure: bool
     """Pauses a route's deliveries while a route that it feeds has a large backlog in the same execution. Only for
     routes. Default: true for the stage of an application, and otherwise false."""
@@ -192,6 +197,13 @@ DEFINITIONS = {
         "group_concurrency",
         "integer",
         queues={"route", "named queue", "observer"},
+        minimum=1,
+        maximum=65536,
+    ),
+    "run_concurrency": Definition(
+        "run_concurrency",
+        "integer",
+        queues={"route"},
         minimum=1,
         maximum=65536,
     ),

@@ -160,8 +160,9 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 	info := in.info(&queue.Queue{Name: at.Name, Stored: at})
 	info.Consumers = in.Queues.Routes.ConsumerCount(at.Name)
 	options := in.Queues.Routes.Options(at.Name) // a queue with options of its own always has state
-	info.RateLimits = wire.RateLimits{
-		AllExecutions: in.Queues.SharedRates(at.Name), GroupConcurrency: options.GroupConcurrency,
+	info.RateLimits = wire.RateLimits{AllExecutions: in.Queues.SharedRates(at.Name)}
+	if !in.Queues.SharesConcurrency() {
+		info.GroupConcurrency = options.GroupConcurrency
 	}
 	if options.Type == protocol.TypeFIFO {
 		info.Type = options.Type

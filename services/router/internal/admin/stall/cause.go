@@ -88,6 +88,8 @@ func (e *evidence) explainQueue() (cause wire.StallCause, detail string) {
 		return wire.StallQueueUndefined, "the named queue has jobs but no definition"
 	case q.Limiter.IsIssuerUnavailable():
 		return wire.StallStorageUnavailable, "the shard that issues the permits of the route's rate limit has no owner or cannot commit"
+	case q.Limiter.IsConcurrencyUnavailable():
+		return wire.StallStorageUnavailable, "the route's concurrency limit issues no permits, because a shard has no owner or waits for the handlers of its previous owner"
 	case q.Deciding() > 0:
 		return wire.StallRetryUnavailable, "failed deliveries wait for a decision of the retry service"
 	case w.Deliverable > 0 && e.idle.LimitedUser != "":

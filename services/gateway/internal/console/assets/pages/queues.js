@@ -31,6 +31,8 @@ export const queueBadges = (q) => [
   q.group_rate_limit && badge(`Group rate limit ${q.group_rate_limit}`),
   q.all_executions?.group_rate_limit && badge(`Group rate limit ${q.all_executions.group_rate_limit} across executions`),
   q.group_concurrency > 0 && badge(`Group concurrency ${q.group_concurrency}`),
+  q.all_executions?.queue_concurrency > 0 && badge(`Concurrency ${q.all_executions.queue_concurrency} across executions`),
+  q.all_executions?.group_concurrency > 0 && badge(`Group concurrency ${q.all_executions.group_concurrency} across executions`),
   q.stall && h('span', { title: q.stall.detail }, badge(`Stalled: ${q.stall.cause.replaceAll('_', ' ')}`, 'bad')),
   q.incompatible && h('span', { title: q.incompatible.error }, badge('Incompatible messages', 'warn')),
   !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),
