@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -20,6 +21,8 @@ const (
 const (
 	// MaxSchedules is the maximum number of schedules in a mesh.
 	MaxSchedules = 500
+	// MaxApplicationSchedules is the maximum number of schedules that the workers of one application declare together.
+	MaxApplicationSchedules = 100
 	// MaxScheduleBytes limits the combined size of a schedule's payloads and headers.
 	MaxScheduleBytes = 16 << 10
 )
@@ -38,7 +41,7 @@ type ScheduleSpec struct {
 	// RunSettings apply only with Start.
 	RunSettings
 
-	// Name identifies the schedule and matches [A-Za-z0-9_-]{1,64}.
+	// Name identifies the schedule and matches [A-Za-z0-9_-]{1,64}. A declared schedule has the name APPLICATION.NAME.
 	Name string `json:"name"`
 	// Cron has five fields, or six of which the first is the second. It may also be @hourly, @daily,
 	// @weekly, @monthly or @yearly.
@@ -66,6 +69,9 @@ type ScheduleSpec struct {
 // application of its start route, or NAME-TICK if it has none or the id would be too long. TICK contains no hyphen.
 func (s *ScheduleSpec) ExecutionID(tick time.Time) string {
 	id := s.Name + "-" + tick.UTC().Format("20060102T150405Z")
+	if scope.ApplicationOf(s.Name) != "" { // the name of a declared schedule already starts with APP
+		return strings.ReplaceAll(id, ".", "-")
+	}
 	if application := scope.ApplicationOf(s.Start); application != "" && len(application+"-"+id) <= scope.MaxToken {
 		return application + "-" + id
 	}
@@ -76,7 +82,9 @@ func (s *ScheduleSpec) ExecutionID(tick time.Time) string {
 type Schedule struct {
 	ScheduleSpec
 
-	// Actor added or last replaced the schedule, at UpdatedAt.
+	// Application is set if the workers of an application declare the schedule.
+	Application string `json:"application,omitempty"`
+	// Actor added or last replaced the schedule, at UpdatedAt. For a declared schedule, it is the name of a worker.
 	Actor     string    `json:"actor,omitempty"`
 	UpdatedAt time.Time `json:"updated_at"`
 	// NextRun is the next tick to publish. It is in the past while that tick is being retried.

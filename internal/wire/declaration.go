@@ -17,6 +17,11 @@ type Declarer struct {
 	StartedAt time.Time `json:"started_at"`
 	// Queues has the same keys as Declarations.
 	Queues map[string]protocol.QueueOptions `json:"queues"`
+	// Schedules holds the application's schedules in their stored form. It needs format.DeclaredSchedules.
+	Schedules []ScheduleSpec `json:"schedules,omitempty"`
+	// SchedulesDigest is a hash of Schedules, and User is the worker's authenticated user, if any. Both accompany Schedules.
+	SchedulesDigest string `json:"schedules_digest,omitempty"`
+	User            string `json:"user,omitempty"`
 }
 
 // Declaration holds the options that an application has declared for a named queue or a stage.

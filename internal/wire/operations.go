@@ -112,18 +112,25 @@ var (
 	OpUpgradeStatus   = query[protocol.Empty, UpgradeStatus](clientwire.Prefix+"upgrade.status", RoleViewer)
 )
 
+// Operations of the registry that merge the replies of all shards, so that an SDK needs only one request.
+var (
+	OpExecutionList = perApplication(query[ExecutionsRequest, clientwire.ExecutionList](clientwire.SubjectExecutionList, RoleViewer))
+	OpQueueCounts   = perApplication(query[QueueCountsRequest, clientwire.QueueCounts](clientwire.SubjectQueueCounts, RoleViewer))
+)
+
 // Operations of the router.
 var (
 	OpBrokers     = broadcast[BrokersRequest, BrokersPage](clientwire.Prefix+"router.brokers", RoleViewer)
 	OpCancel      = perApplication(change[CancelRequest, CancelReply](clientwire.Prefix+"router.cancel", RoleOperator, "message.cancel"))
 	OpExecutions  = perApplication(broadcast[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"router.executions", RoleViewer))
+	OpHeld        = broadcast[HeldRequest, HeldPage](clientwire.Prefix+"router.held", RoleService)
 	OpMessages    = perApplication(query[MessagesRequest, MessagesPage](clientwire.Prefix+"router.messages", RoleViewer))
 	OpPrepare     = broadcast[Placement, PrepareReply](clientwire.Prefix+"router.prepare", RoleService)
 	OpPrune       = perApplication(change[PruneRequest, PruneReply](clientwire.Prefix+"router.executions.prune", RoleOperator, "execution.prune"))
-	OpQueuePause  = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause"))
+	OpQueuePause  = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.SubjectQueuePause, RoleOperator, "queue.pause"))
 	OpQueuePeek   = perApplication(query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer))
-	OpQueuePurge  = perApplication(change[QueuePurgeRequest, QueuePurgeReply](clientwire.Prefix+"router.queue.purge", RoleOperator, "queue.purge"))
-	OpQueueResume = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.resume", RoleOperator, "queue.resume"))
+	OpQueuePurge  = perApplication(change[QueuePurgeRequest, QueuePurgeReply](clientwire.SubjectQueuePurge, RoleOperator, "queue.purge"))
+	OpQueueResume = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.SubjectQueueResume, RoleOperator, "queue.resume"))
 	OpQueues      = perApplication(broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"router.queues", RoleViewer))
 	OpShardInfo   = broadcast[protocol.Empty, clientwire.ShardInfo](clientwire.SubjectShardInfo, RoleProducer)
 )
@@ -153,7 +160,7 @@ var (
 	OpDLQList     = perApplication(query[DLQListRequest, DLQPage](clientwire.Prefix+"dlq.list", RoleViewer))
 	OpDLQQueues   = perApplication(broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"dlq.queues", RoleViewer))
 	OpDLQRedrive  = perApplication(change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.redrive", RoleOperator, "dlq.redrive"))
-	OpDLQSearch   = perApplication(query[DLQSearchRequest, DLQSearchPage](clientwire.Prefix+"dlq.search", RoleViewer))
+	OpDLQSearch   = perApplication(query[DLQSearchRequest, DLQSearchPage](clientwire.SubjectDeadLetterSearch, RoleViewer))
 	OpDLQShow     = perApplication(query[DLQShowRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.show", RoleViewer))
 	OpTaskCancel  = perApplication(change[TaskRequest, Task](clientwire.Prefix+"task.cancel", RoleOperator, "task.cancel"))
 	OpTasks       = perApplication(query[TasksRequest, TasksPage](clientwire.Prefix+"task.list", RoleViewer))

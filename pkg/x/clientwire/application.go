@@ -14,4 +14,30 @@ type Application struct {
 	Concurrency int `json:"concurrency,omitempty"`
 	// Queues maps */ROUTE, or the name of a named queue, to its complete options. An unset option has its default.
 	Queues map[string]protocol.QueueOptions `json:"queues,omitempty"`
+	// Schedules holds all schedules of the application, also those of jobs and stages that the worker does not serve.
+	Schedules []DeclaredSchedule `json:"schedules,omitempty"`
+}
+
+// DeclaredSchedule is a cron schedule of an application. Each tick enqueues a job or starts an execution.
+type DeclaredSchedule struct {
+	// Ending, DeadlineMs, ResumableMs and RetentionMs are those of an ExecutionStartRequest, and need Start.
+	Ending
+
+	// Name is unique within the application. In the mesh, the schedule has the name APPLICATION.NAME.
+	Name string `json:"name"`
+	Cron string `json:"cron"`
+	// TimeZone is the IANA name of the zone in which Cron is evaluated. The default is UTC.
+	TimeZone string `json:"time_zone,omitempty"`
+	// Queue is the named queue of a job, and Function is its id in the application's namespace.
+	Queue    string `json:"queue,omitempty"`
+	Function string `json:"function,omitempty"`
+	// Start is the first route of each execution. It replaces Queue and Function.
+	Start   string            `json:"start,omitempty"`
+	Payload []byte            `json:"payload,omitempty"` // base64 in JSON
+	Headers map[string]string `json:"headers,omitempty"`
+	// SkipIfPending skips a tick while the previous job or execution is unfinished.
+	SkipIfPending bool  `json:"skip_if_pending,omitempty"`
+	DeadlineMs    int64 `json:"deadline_ms,omitempty"`
+	ResumableMs   int64 `json:"resumable_ms,omitempty"`
+	RetentionMs   int64 `json:"retention_ms,omitempty"`
 }

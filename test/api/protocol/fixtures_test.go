@@ -63,6 +63,7 @@ var documents = []any{
 	wire.ConfigHistoryRequest{}, wire.ConfigHistory{},
 	wire.Task{}, wire.TaskStartRequest{}, wire.TaskRequest{}, wire.TaskResumeRequest{}, wire.TasksRequest{}, wire.TasksPage{},
 	wire.ScheduleSpec{}, wire.RunSettings{}, wire.Schedule{}, wire.ScheduleAddRequest{}, wire.ScheduleAddReply{}, wire.ScheduleRemoveRequest{}, wire.SchedulesRequest{}, wire.SchedulesPage{},
+	clientwire.DeclaredSchedule{}, clientwire.ExecutionList{}, clientwire.QueueCounts{}, wire.QueueCountsRequest{}, wire.HeldRequest{}, wire.HeldPage{},
 	wire.AuditLogRequest{}, wire.AuditLogPage{}, wire.AuditLogEntry{},
 	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{}, clientwire.Progress{},
 	protocol.ExecutionStatus{}, protocol.RouteStatus{}, protocol.ExecutionCounts{},

@@ -44,6 +44,7 @@ func (a *API) Serve(s *mesh.Service) error {
 		mesh.NamedEndpoint(s, "execution-skip", clientwire.SubjectExecutionSkip, a.skip),
 		mesh.NamedEndpoint(s, "execution-signal", clientwire.SubjectExecutionSignal, a.signal),
 		mesh.Handle(s, wire.OpExecutions, a.list),
+		mesh.Handle(s, wire.OpHeld, a.countHeld),
 	)
 }
 
