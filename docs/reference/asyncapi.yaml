@@ -806,6 +806,7 @@ components:
         uptime_ms: {type: integer, minimum: 0, description: "The time since the worker started. A set of options is as old as its first worker, and the newest applies."}
         concurrency: {type: integer, minimum: 0, maximum: 65536, description: "The handlers that the worker runs at once, for all stages and functions. With 0, only their own limits apply."}
         queues: {type: object, description: "Complete queue options by APPLICATION.NAME or */APPLICATION.NAME. An omitted option has its default."}
+        schedules: {type: array, maxItems: 100, items: {type: object}, description: "All cron schedules of the application. docs/development/sdk-protocol.md lists their fields."}
 
     DefineRequest:
       type: object

@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -35,6 +36,7 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/listings"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 	"github.com/waybill-mq/waybill/services/registry/internal/schedules"
 	"github.com/waybill-mq/waybill/services/registry/internal/workers"
@@ -191,9 +193,24 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		Bucket: bucket, CheckJob: s.config.CheckJob,
 		Status:     schedules.ShardPublisher{Conn: nc}.Status,
 		BrokerKind: func(queue string) string { return s.config.Current().BrokerKind(queue) },
+
+		CheckUndeclared: s.declared.Schedules.CheckUndeclared,
 	}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
+	s.connectDeclarations(bucket)
 	return nil
+}
+
+// connectDeclarations sets the fields of the components that apply declared schedules and report dropped stages.
+func (s *Service) connectDeclarations(bucket *kv.Bucket) {
+	declared, dropped := s.declared.Schedules, s.declared.Dropped
+	declared.Store, declared.Workers = schedules.Declared{Bucket: bucket, Gate: s.gate}, s.workers
+	declared.StoredNames, declared.BrokerKind = s.cron.Names, s.schedules.BrokerKind
+	dropped.Workers = s.workers
+	dropped.Declarations = func() wire.Declarations { return s.config.Current().Declarations() }
+	dropped.CountHeld = func(ctx context.Context, q wire.HeldRequest) (map[string]int64, mesh.Missing, error) {
+		return admin.HeldMessages(ctx, s.conn, q)
+	}
 }
 
 // startBackground starts the watches and periodic tasks. It returns once all worker records have
@@ -214,7 +231,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	select {
 	case <-read:
 		if !s.o.Offline {
-			s.stop.Go("declarations", s.declared.Run)
+			s.stop.Go("declarations", s.declared.Run, s.declared.Schedules.Run, s.declared.Dropped.Run)
 		}
 		return nil
 	case <-ctx.Done():
@@ -235,6 +252,7 @@ func (s *Service) serve(service *mesh.Service) error {
 	err := s.workers.SubscribeKeepalives(service)
 	_, changedErr := service.Raw("workers-changed", wire.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
 	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
+		listings.Merger{Conn: s.conn}.Serve(service),
 		mesh.Handle(service, wire.OpRegister, s.workers.Register),
 		mesh.Handle(service, wire.OpDeregister, s.workers.Deregister),
 		mesh.Handle(service, wire.OpWorkers, s.workers.ListWorkers),
@@ -287,7 +305,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 		Depths:   s.config.Current().DeclaredRoutes(),
 		Gauges: map[string]float64{
 			"workers": float64(registered), "subscriptions": float64(subscriptions), "functions": float64(served),
-			"schedules_failing": float64(failing),
+			"schedules_failing": float64(failing), "stages_dropped": float64(len(s.declared.Dropped.Held())),
 		},
 	}, nil
 }
@@ -296,6 +314,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 // check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (wire.Ready, error) {
 	r := wire.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
+	r.Warnings = s.declared.Dropped.Describe()
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}

@@ -74,7 +74,7 @@ func listSchedules(a *app) error {
 	if err != nil {
 		return err
 	}
-	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "SKIPPED", "LAST ERROR")
+	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "SKIPPED", "DECLARED BY", "LAST ERROR")
 	for i := range schedules {
 		s, state, lastError := &schedules[i], "ok", "-"
 		if s.Failing {
@@ -85,7 +85,11 @@ func listSchedules(a *app) error {
 		if s.LastError != "" {
 			lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
 		}
-		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), s.Skipped, lastError)
+		declaredBy := "-"
+		if s.Application != "" {
+			declaredBy = abbreviate(s.Actor, 40)
+		}
+		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), s.Skipped, declaredBy, lastError)
 	}
 	return a.showGrid(wire.SchedulesPage{Schedules: schedules}, g, "no schedules")
 }

@@ -56,6 +56,7 @@ var gaugeHelp = map[string]string{
 	"subscriptions":            "Registered subscriptions, summed over the service's instances.",
 	"functions":                "Registered functions, summed over the service's instances.",
 	"schedules_failing":        "Cron schedules whose last attempt to publish failed, summed over the service's instances.",
+	"stages_dropped":           "Stages for which runs hold messages, although no worker of their application declares them, summed over the service's instances.",
 	"observer_offline_seconds": "Longest time for which an observer, consumer group or group member has been offline while its queue still receives the topic.",
 	"queues_without_consumers": "Queues that hold messages, have no consumer and are not paused.",
 	"queues_paused":            "Queues that an operator has paused.",

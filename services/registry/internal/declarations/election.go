@@ -29,8 +29,7 @@ type election struct {
 // newElection breaks ties by the order of workers, which must be the same on all registries.
 func newElection(workers []*wire.Declarer, stored wire.Declarations, storesVersions bool) election {
 	e := election{stored: stored, candidates: map[string][]*wire.Declarer{}, storesVersions: storesVersions}
-	byStart := func(a, b *wire.Declarer) int { return a.StartedAt.Compare(b.StartedAt) }
-	for _, w := range slices.SortedStableFunc(slices.Values(workers), byStart) {
+	for _, w := range sortedByStart(workers) {
 		for key := range w.Queues {
 			e.candidates[key] = append(e.candidates[key], w)
 		}
@@ -41,26 +40,41 @@ func newElection(workers []*wire.Declarer, stored wire.Declarations, storesVersi
 // winner returns the declaration that should apply to key, without its field Applied. found is false if no registered
 // worker declares key.
 func (e election) winner(key string) (d wire.Declaration, found bool) {
-	latest := map[protocol.QueueOptions]*wire.Declarer{}
-	for _, w := range e.candidates[key] {
-		latest[w.Queues[key]] = w
-	}
-	versions, newest := map[string]int64{}, int64(0)
-	maps.Copy(versions, e.stored[key].Versions)
-	for _, w := range e.candidates[key] {
-		if latest[w.Queues[key]] != w {
-			continue
-		}
-		version := versionOf(w.Queues[key])
-		versions[version] = cmp.Or(versions[version], w.StartedAt.UnixMicro())
-		if !found || versions[version] >= newest {
-			d, newest, found = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: w.Queues[key]}, versions[version], true
-		}
+	options := func(w *wire.Declarer) protocol.QueueOptions { return w.Queues[key] }
+	w, versions := electNewest(e.candidates[key], e.stored[key].Versions, options, versionOf)
+	if w != nil {
+		d = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: w.Queues[key]}
 	}
 	if e.storesVersions {
-		d.Versions = trimVersions(versions)
+		d.Versions = versions
 	}
-	return d, found
+	return d, w != nil
+}
+
+func sortedByStart(workers []*wire.Declarer) []*wire.Declarer {
+	return slices.SortedStableFunc(slices.Values(workers), func(a, b *wire.Declarer) int { return a.StartedAt.Compare(b.StartedAt) })
+}
+
+// electNewest returns the candidate whose value is the newest version, or nil if there is none, and the versions to store.
+// The candidates must be in the order in which they started. keyOf returns the key of a value in the versions.
+func electNewest[V comparable](candidates []*wire.Declarer, stored map[string]int64, valueOf func(*wire.Declarer) V, keyOf func(V) string) (winner *wire.Declarer, versions map[string]int64) {
+	latest := map[V]*wire.Declarer{}
+	for _, w := range candidates {
+		latest[valueOf(w)] = w
+	}
+	versions, newest := map[string]int64{}, int64(0)
+	maps.Copy(versions, stored)
+	for _, w := range candidates {
+		if latest[valueOf(w)] != w {
+			continue
+		}
+		version := keyOf(valueOf(w))
+		versions[version] = cmp.Or(versions[version], w.StartedAt.UnixMicro())
+		if winner == nil || versions[version] >= newest {
+			winner, newest = w, versions[version]
+		}
+	}
+	return winner, trimVersions(versions)
 }
 
 // outstanding returns the declarations that differ from the stored ones or are not fully applied. The caller decides
@@ -81,9 +95,9 @@ func (e election) outstanding() wire.Declarations {
 	return all
 }
 
-// versionOf returns the key of o in wire.Declaration.Versions. It is stored, so it must not change.
-func versionOf(o protocol.QueueOptions) string {
-	encoded, _ := json.Marshal(o) //nolint:errchkjson // validated options have an encoding
+// versionOf returns the key of a set of options, or of a schedule, in its versions. It is stored, so it must not change.
+func versionOf[V any](value V) string {
+	encoded, _ := json.Marshal(value) //nolint:errchkjson // validated declarations have an encoding
 	sum := sha256.Sum256(encoded)
 	return base64.RawURLEncoding.EncodeToString(sum[:6])
 }

@@ -1,4 +1,4 @@
-// Package declarations applies the queue options that applications declare.
+// Package declarations applies the queue options and the schedules that applications declare.
 //
 // Worker records hold what each worker declares, and the configuration's record holds what applies. Every registry
 // compares the two when either changes, and stores the difference with a compare-and-swap. Routers read the result with
@@ -41,6 +41,9 @@ type Manager struct {
 	Config  *meshconfig.Manager
 	Workers *workers.Directory
 	Gate    *format.Gate
+	// New creates Schedules and Dropped. The caller must set their fields and run them too.
+	Schedules *Schedules
+	Dropped   *DroppedStages
 
 	shards    *fanout.Client
 	log       *slog.Logger
@@ -50,14 +53,20 @@ type Manager struct {
 
 // New returns a manager. The caller must set its fields, whose values notify it, and then call Run.
 func New(shards *fanout.Client, log *slog.Logger) *Manager {
-	return &Manager{shards: shards, log: log, changed: make(chan struct{}, 1)}
+	return &Manager{
+		shards: shards, log: log, changed: make(chan struct{}, 1),
+		Schedules: &Schedules{log: log, changed: make(chan struct{}, 1), applied: map[string]appliedSchedules{}},
+		Dropped:   &DroppedStages{log: log, changed: make(chan struct{}, 1)},
+	}
 }
 
 // Notify reports that the cached workers or the cached configuration have changed.
 func (m *Manager) Notify() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
+	for _, changed := range []chan struct{}{m.changed, m.Schedules.changed, m.Dropped.changed} {
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -99,7 +108,10 @@ func (m *Manager) Apply(ctx context.Context, application string) error {
 	if err != nil {
 		return err
 	}
-	return m.confirm(ctx, now, application)
+	if err := m.confirm(ctx, now, application); err != nil {
+		return err
+	}
+	return m.Schedules.apply(ctx, application)
 }
 
 // reconcile stores what an application's registered workers declare.

@@ -25,7 +25,10 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 	if err != nil {
 		return nil, err
 	}
-	return w, access.CheckName(user, access.Application, a.Name)
+	if err := access.CheckName(user, access.Application, a.Name); err != nil {
+		return nil, err
+	}
+	return w, parseSchedules(w, a.Schedules, user.Name)
 }
 
 func parse(a *clientwire.Application, worker string) (*wire.Declarer, error) {

@@ -19,7 +19,7 @@ import (
 // Admit adds those declarations of a registering worker that are missing. It changes nothing if they exceed the user's
 // limit (LIMIT_EXCEEDED) or if a broker does not support an option (UNSUPPORTED).
 func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) error {
-	if err := m.checkBrokers(ctx, w); err != nil {
+	if err := cmp.Or(m.Schedules.admit(ctx, w), m.checkBrokers(ctx, w)); err != nil {
 		return err
 	}
 	_, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
@@ -122,7 +122,8 @@ func queueOf(key string) string {
 	return scope.JobsQueue(key)
 }
 
-// Warnings describes the pending changes of a worker's queues, and its options that have no effect.
+// Warnings describes the pending changes of a worker's queues, its options and schedules that have no effect, and the
+// stages that it drops.
 func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []string) {
 	now := m.Config.Current()
 	var subs []wire.Subscription
@@ -141,6 +142,7 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 			subs = append(subs, wire.Subscription{Queue: queueOf(key), QueueOptions: d.Applied})
 		}
 	}
+	warnings = slices.Concat(warnings, m.Schedules.warnings(w), m.Dropped.warnings(ctx, w))
 	ctx, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
 	ignored, err := m.shards.Validate(ctx, subs)
@@ -151,7 +153,8 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 }
 
 // Remove removes a named queue with its definition and declaration, or the declaration of a stage. It returns CONFLICT
-// if a registered worker declares the queue, or if it holds messages that the request does not purge.
+// if a registered worker declares the queue, if it holds messages that the request does not purge, or if runs hold messages
+// for the stage.
 func (m *Manager) Remove(ctx context.Context, q wire.QueueRemoveRequest) (wire.QueueRemoveReply, error) {
 	reply := wire.QueueRemoveReply{Queue: q.Queue}
 	workers, err := m.Workers.Declarers(ctx)
@@ -177,6 +180,10 @@ func (m *Manager) Remove(ctx context.Context, q wire.QueueRemoveRequest) (wire.Q
 		}
 		reply.Removed = true
 		delete(next, q.Queue)
+		// A released message moves to its queue, so the held ones are counted first. Routers of level 6 cannot count them.
+		if err := m.Dropped.checkNoneHeld(ctx, q.Queue, m.keepsDeclarations()); err != nil {
+			return err
+		}
 		return m.Config.CheckEmpty(ctx, q.Queue, "wait until they finish, or cancel the execution")
 	})
 	if err != nil {

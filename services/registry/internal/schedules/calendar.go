@@ -25,6 +25,10 @@ type calendar struct {
 	// double one in a repeated hour.
 	wall *expression
 	zone *time.Location
+	// end is the time after which there is no tick, or zero.
+	end time.Time
+	// earlier, if set, has the ticks up to its end instead of wall.
+	earlier *calendar
 }
 
 // parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
@@ -38,7 +42,7 @@ func parseCalendar(text, zoneName string) (*calendar, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid cron expression %.100q: %v; use [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\", "+
 			"or @hourly, @daily, @weekly, @monthly or @yearly", text, err)
 	}
-	return &calendar{wall, zone}, nil
+	return &calendar{wall: wall, zone: zone}, nil
 }
 
 // cronFields lists the fields of a six-field expression, each with its number of values.
@@ -65,11 +69,25 @@ func checkSteps(expression string) error {
 }
 
 // next returns the first tick after a time, in UTC, or the zero time if there is none.
+func (c *calendar) next(after time.Time) (tick time.Time) {
+	if c.earlier != nil && after.Before(c.earlier.end) {
+		tick, after = c.earlier.next(after), c.earlier.end
+	}
+	if tick.IsZero() {
+		tick = c.nextMatch(after)
+	}
+	if !c.end.IsZero() && tick.After(c.end) {
+		return time.Time{}
+	}
+	return tick
+}
+
+// nextMatch is like next for the expression alone.
 //
 // An expression that matches every hour follows elapsed time across a daylight saving change. Any other
 // expression names times of day: those in a skipped hour become one tick at the change, and those in a
 // repeated hour tick only in its first pass.
-func (c *calendar) next(after time.Time) time.Time {
+func (c *calendar) nextMatch(after time.Time) time.Time {
 	// Each iteration searches from the time at to the end of a period with a constant UTC offset.
 	for at := after.UTC().Truncate(time.Second).Add(time.Second); ; {
 		start, end := at.In(c.zone).ZoneBounds()

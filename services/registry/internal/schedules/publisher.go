@@ -73,7 +73,8 @@ func (p ShardPublisher) Status(ctx context.Context, execution string) (protocol.
 func (p ShardPublisher) Start(ctx context.Context, t Tick) error {
 	id, q := t.Spec.ExecutionID(t.Time), startRequest(t)
 	_, err := admin.StartExecution(mesh.WithUser(ctx, t.User), p.Conn, id, q)
-	if protocol.CodeOf(err) == protocol.CodeForbidden { // a schedule outlasts the operator who added it
+	// A schedule outlasts the operator who added it. The user of a declared one may be restricted, so its refusal is final.
+	if protocol.CodeOf(err) == protocol.CodeForbidden && scope.ApplicationOf(t.Spec.Name) == "" {
 		_, err = admin.StartExecution(ctx, p.Conn, id, q)
 	}
 	return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -108,7 +109,7 @@ func (r *Runner) Run(ctx context.Context) {
 	attempts, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	r.bucket.Watch(ctx, mesh.Watcher{
-		Keys: keyPrefix + "*",
+		Keys: allKeys,
 		OnEntry: func(_ context.Context, entry jetstream.KeyValueEntry, _ bool) {
 			if l, isNew := r.notify(strings.TrimPrefix(entry.Key(), keyPrefix)); isNew {
 				loops.Go(func() { r.runLoop(attempts, l, ctx.Done()) })
@@ -131,6 +132,13 @@ func (r *Runner) Stats() (failing int, failures uint64) {
 		}
 	}
 	return failing, r.failures.Load()
+}
+
+// Names returns the names of the schedules that the runner has seen in the bucket. It is safe for concurrent use.
+func (r *Runner) Names() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Keys(r.loops))
 }
 
 // notify wakes a schedule's loop. If it has none, notify returns a new one for the caller to run.
@@ -196,7 +204,7 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	l.failing.Store(rec.Failing)
+	l.failing.Store(rec.Failing && rec.isActive())
 	local := time.Now()
 	now := meshtime.At(local)
 	rec.followClock(now, local.Sub(l.idleAt))
@@ -206,7 +214,10 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	if !rec.exists() {
 		return 0, errRemoved
 	}
-	c, err := parseCalendar(rec.Cron, rec.TimeZone)
+	if rec.hasExpired(now) {
+		return 0, discard(reading, r.bucket, rec)
+	}
+	c, err := rec.calendar()
 	if err != nil {
 		// The record stays unchanged, because a registry with newer zone data can still run the schedule.
 		l.failing.Store(true)
@@ -308,6 +319,9 @@ func (r *Runner) finish(ctx context.Context, name string, tick time.Time, apply 
 		apply(rec)
 		rec.Cursor, rec.NotBefore, rec.Failing = tick, time.Time{}, false
 		rec.LastError, rec.LastErrorAt = rec.LossError, rec.LossAt
+		if rec.Earlier != nil && tick.After(rec.Earlier.Until) {
+			rec.Earlier = nil
+		}
 		return true, nil
 	})
 	return err
@@ -357,5 +371,11 @@ func (r *record) followClock(now time.Time, lookBack time.Duration) {
 	}
 	if exceedsSkew(r.NotBefore, now.Add(maxBackoff)) {
 		r.NotBefore = time.Time{}
+	}
+	if r.Earlier != nil && exceedsSkew(r.Earlier.Until, now) {
+		r.Earlier = nil
+	}
+	if exceedsSkew(r.EndedAt, now) {
+		r.EndedAt = now.Add(-endedRetention)
 	}
 }

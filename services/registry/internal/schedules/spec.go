@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -30,10 +31,25 @@ func checkName(name string) error {
 }
 
 // normalize validates a definition and rewrites it with its defaults and full names.
-func normalize(s *wire.ScheduleSpec) error {
+func normalize(s *wire.ScheduleSpec) error { return cmp.Or(checkName(s.Name), normalizeDefinition(s)) }
+
+// normalizeDefinition is like normalize, but does not check the form of the name.
+func normalizeDefinition(s *wire.ScheduleSpec) error {
 	s.Canonicalize()
 	_, err := parseCalendar(s.Cron, s.TimeZone)
-	return cmp.Or(checkName(s.Name), checkAmbiguity(s.Cron), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s.Headers)))
+	return cmp.Or(checkAmbiguity(s.Cron), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkInputHeaders(s)))
+}
+
+// checkInputHeaders validates the headers of a schedule's message. The input of a declared execution can also have a once
+// key, which an SDK adds for a stage with once_field.
+func checkInputHeaders(s *wire.ScheduleSpec) error {
+	key, hasKey := s.Headers[clientwire.HeaderOnceKey]
+	if !hasKey || s.Start == "" || scope.ApplicationOf(s.Name) == "" {
+		return checkHeaders(s.Headers)
+	}
+	others := maps.Clone(s.Headers)
+	delete(others, clientwire.HeaderOnceKey)
+	return cmp.Or(checkHeaders(others), protocol.CheckHeaderValue(clientwire.HeaderOnceKey, key))
 }
 
 // inFlag adds the CLI flag that has caused err to its message. It returns nil if err is nil.

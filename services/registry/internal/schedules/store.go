@@ -26,6 +26,7 @@ import (
 
 const (
 	keyPrefix = "schedule."
+	allKeys   = keyPrefix + ">" // the name of a declared schedule has dots
 	// requestTimeout limits the storage operations of one request.
 	requestTimeout = 20 * time.Second
 	// pageBytes is the encoded size after which a page ends, so that it fits into one NATS message.
@@ -64,6 +65,12 @@ type record struct {
 	LossAt    time.Time `json:"loss_at,omitzero"`
 	// HasSeenRun means that the execution of the schedule's queue has existed. No tick may open it a second time.
 	HasSeenRun bool `json:"has_seen_run,omitempty"`
+	// Versions, Earlier and EndedAt belong to a declared schedule. Versions is Declaration.Versions.
+	Versions map[string]int64 `json:"versions,omitempty"`
+	// Earlier is the expression before the last change, until a later tick has finished.
+	Earlier *earlierTicks `json:"earlier,omitempty"`
+	// EndedAt is when the application's workers ceased to declare the schedule; see endedRetention.
+	EndedAt time.Time `json:"ended_at,omitzero"`
 	// Removed marks a record that is about to be purged.
 	Removed bool `json:"removed,omitempty"`
 
@@ -75,14 +82,14 @@ func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
 // view returns the schedule as replies show it.
 func (r *record) view() wire.Schedule {
 	s := r.Schedule
-	c, err := parseCalendar(s.Cron, s.TimeZone)
+	now := meshtime.Now()
+	r.followClock(now, 0)
+	c, err := r.calendar()
 	if err != nil { // only a registry with older zone data can fail
-		s.Failing, s.LastErrorAt = true, meshtime.Now()
+		s.Failing, s.LastErrorAt = true, now
 		s.LastError = "a registry lacks the time zone " + s.TimeZone + ": update its time zone database, or replace the schedule"
 		return s
 	}
-	now := meshtime.Now()
-	r.followClock(now, 0)
 	s.NextRun = c.pending(r.Cursor, now)
 	return s
 }
@@ -129,6 +136,8 @@ type Store struct {
 	Status func(ctx context.Context, execution string) (protocol.ExecutionStatus, error)
 	// BrokerKind returns the adapter name of the broker that stores a queue.
 	BrokerKind func(queue string) string
+	// CheckUndeclared returns CONFLICT if a registered worker declares the schedule with the given name.
+	CheckUndeclared func(ctx context.Context, name string) error
 
 	adding sync.Mutex // keeps concurrent requests to this registry from exceeding wire.MaxSchedules
 }
@@ -223,7 +232,7 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 }
 
 func (s *Store) checkCapacity(ctx context.Context) error {
-	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
+	keys, err := s.Bucket.Keys(ctx, allKeys)
 	if len(keys) >= wire.MaxSchedules {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the mesh has reached its limit of %d schedules: remove one, or let one schedule's handler publish several messages", wire.MaxSchedules)
 	}
@@ -234,7 +243,7 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 	page := wire.SchedulesPage{Schedules: []wire.Schedule{}}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	keys, err := s.Bucket.Keys(ctx, keyPrefix+"*")
+	keys, err := s.Bucket.Keys(ctx, allKeys)
 	if err != nil {
 		return page, err
 	}
@@ -248,7 +257,7 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 		if err != nil {
 			return page, err
 		}
-		if !r.exists() {
+		if !r.isActive() {
 			continue
 		}
 		encoded, err := json.Marshal(r.Schedule)
@@ -261,26 +270,39 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 	return page, nil
 }
 
-// remove marks the record and then purges it up to that revision. Deleting the key instead could also
-// delete a schedule of the same name that is added in the meantime.
 func (s *Store) remove(ctx context.Context, q wire.ScheduleRemoveRequest) (protocol.Empty, error) {
-	if err := checkName(q.Name); err != nil {
-		return protocol.Empty{}, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (bool, error) {
-		if !r.exists() {
-			return false, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
-		}
-		*r = record{Header: r.Header, Removed: true, revision: r.revision}
-		r.Name = q.Name
-		return true, nil
-	})
-	if err == nil {
-		_ = s.Bucket.PurgeThrough(ctx, keyPrefix+q.Name, r.revision) // if this fails, a Runner purges the record
+	err := checkName(q.Name)
+	if len(q.Name) <= scope.MaxName && validDeclaredName.MatchString(q.Name) {
+		err = s.CheckUndeclared(ctx, q.Name)
 	}
-	return protocol.Empty{}, err
+	if err != nil {
+		return protocol.Empty{}, err
+	}
+	for {
+		r, err := load(ctx, s.Bucket, q.Name)
+		if err != nil {
+			return protocol.Empty{}, err
+		}
+		if !r.isActive() {
+			return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
+		}
+		if err := discard(ctx, s.Bucket, r); !errors.Is(err, kvdoc.ErrConflict) {
+			return protocol.Empty{}, err
+		}
+	}
+}
+
+// discard marks a record as removed and then purges it up to that revision. Deleting the key instead could also delete a
+// schedule of the same name that is added in the meantime. It returns kvdoc.ErrConflict if the stored record has changed.
+func discard(ctx context.Context, b Bucket, r *record) error {
+	marker := &record{Header: r.Header, Name: r.Name, Removed: true, revision: r.revision}
+	err := save(ctx, b, marker)
+	if err == nil {
+		_ = b.PurgeThrough(ctx, keyPrefix+r.Name, marker.revision) // if this fails, a Runner purges the record
+	}
+	return err
 }
 
 // truncate shortens text to at most limit bytes of valid UTF-8.

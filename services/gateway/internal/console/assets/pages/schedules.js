@@ -45,9 +45,10 @@ function addSchedule() {
   });
 }
 
-const removeSchedule = ({ name }) => openDialog({
+const removeSchedule = ({ name, application }) => openDialog({
   title: `Remove the schedule ${name}?`,
-  content: h('p', 'It stops publishing. The messages that it has already published stay in their queues.'),
+  content: h('p', 'It stops publishing. The messages that it has already published stay in their queues.',
+    application && ` The application ${application} has declared it, so it can be removed only while none of its workers does.`),
   confirm: 'Remove schedule',
   style: 'destructive',
   submit: () => request('DELETE', `/schedules/${encodeURIComponent(name)}`).then(() => `Removed the schedule ${name}`),
@@ -78,7 +79,7 @@ export function schedulesPage({ signal }) {
       key: (s) => s.name,
       empty: schedules.length ? noMatches() : emptyState('No schedules yet', ['Add one with ', h('code', 'waybill schedule add'), '.'], 'calendar'),
       columns: [
-        { name: 'Schedule', cell: (s) => h('strong', s.name) },
+        { name: 'Schedule', cell: (s) => [h('strong', s.name), s.application && h('small', `Declared by ${s.actor}`)] },
         { name: 'Cron', cell: (s) => [h('span.mono', s.cron), h('small', s.time_zone)] },
         { name: 'Destination', cell: destination },
         { name: 'Next run', sort: (s) => s.next_run ?? '', cell: (s) => s.next_run && time(s.next_run) },
