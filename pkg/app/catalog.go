@@ -19,6 +19,7 @@ type catalog struct {
 	isShared   map[string]bool                  // has an entry for each queue; true if App.Queue declares it
 	targets    []*target
 	middleware []Middleware
+	schedules  []client.Schedule
 	workers    int // calls of Run that have not returned
 }
 
@@ -90,15 +91,16 @@ func (c *catalog) change(apply func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.workers > 0 {
-		panic("app: Work or Use was called while the application is running: call it before Run")
+		panic("app: Work, Use or Schedule was called while the application is running: call it before Run")
 	}
 	apply()
 }
 
 // plan is what one worker serves and declares.
 type plan struct {
-	targets []*target
-	queues  map[string]protocol.QueueOptions
+	targets   []*target
+	queues    map[string]protocol.QueueOptions
+	schedules []client.Schedule
 }
 
 // acquire returns the plan for the handlers with these full names, or for all if there are no names. Handlers and
@@ -106,7 +108,7 @@ type plan struct {
 func (c *catalog) acquire(only []string) (plan, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := plan{queues: map[string]protocol.QueueOptions{}}
+	p := plan{queues: map[string]protocol.QueueOptions{}, schedules: c.schedules}
 	if err := c.err(); err != nil {
 		return p, err
 	}
@@ -118,7 +120,7 @@ func (c *catalog) acquire(only []string) (plan, error) {
 		if isServed {
 			p.targets = append(p.targets, t)
 		}
-		if isServed && t.kind == kindJob || t.kind == kindStage { // a stage needs its options before another one emits to it
+		if (isServed || t.isScheduled) && t.kind == kindJob || t.kind == kindStage { // a stage needs its options before another one emits to it
 			p.queues[t.queue] = c.queues[t.queue]
 		}
 	}

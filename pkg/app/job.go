@@ -10,6 +10,8 @@ import (
 
 // Queue is a queue that several jobs of an application share, with its options.
 type Queue struct {
+	QueueControl
+
 	app  *App
 	name string
 }
@@ -18,7 +20,7 @@ type Queue struct {
 // cover all of its jobs. A further call with the name must have the same options or none. A job with its own queue
 // cannot have the name.
 func (a *App) Queue(name string, opts ...client.QueueOption) *Queue {
-	q := &Queue{app: a, name: a.qualify(name)}
+	q := &Queue{QueueControl: a.controlJobs(a.qualify(name)), app: a, name: a.qualify(name)}
 	a.catalog.report("the queue "+q.name, cmp.Or(scope.CheckQueue(q.name), a.catalog.addQueue(q.name, true, opts)))
 	return q
 }

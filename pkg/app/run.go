@@ -119,7 +119,7 @@ func (w *worker) run(ctx context.Context) error {
 		}
 	}
 	w.concurrency = cmp.Or(w.concurrency, largest)
-	c, err := w.app.connect(ctx, append(w.options, client.WorkerConcurrency(w.concurrency), client.Application(w.app.name, w.plan.queues, jobs...))...)
+	c, err := w.app.connect(ctx, append(w.options, client.WorkerConcurrency(w.concurrency), client.Application(w.app.name, w.plan.queues, jobs...), client.Schedules(w.plan.schedules...))...)
 	if err != nil && ctx.Err() != nil {
 		return nil // a stop during the start is not a failure
 	}

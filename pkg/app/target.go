@@ -34,6 +34,8 @@ type target struct {
 	queue   string    // the name of a named queue, or */ROUTE
 	onEnd   EndOption // the default of a job, or nil
 	handler *handler  // nil if another program handles the messages; guarded by the catalog
+	// isScheduled reports that a schedule sends messages to the target, so every worker declares its queue. The catalog guards it.
+	isScheduled bool
 
 	topic        string // of a subscriber
 	subscription []client.WorkOption

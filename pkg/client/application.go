@@ -64,6 +64,7 @@ func (c *Client) EnsureQueue(ctx context.Context, application, queue string, opt
 type application struct {
 	name      string
 	queues    map[string]protocol.QueueOptions
+	schedules []clientwire.DeclaredSchedule
 	awaited   []string // functions that must be registered before jobs are accepted; guarded by the registration lock
 	startedAt time.Time
 	stopping  chan struct{} // closed when Close is called
@@ -75,7 +76,7 @@ func (a *application) declaration(capacity int) *clientwire.Application {
 	if a == nil {
 		return nil
 	}
-	return &clientwire.Application{Name: a.name, UptimeMs: time.Since(a.startedAt).Milliseconds(), Concurrency: capacity, Queues: a.queues}
+	return &clientwire.Application{Name: a.name, UptimeMs: time.Since(a.startedAt).Milliseconds(), Concurrency: capacity, Queues: a.queues, Schedules: a.schedules}
 }
 
 func (a *application) awaitsFunctions() bool { return a != nil && len(a.awaited) > 0 }
