@@ -70,7 +70,7 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 		run(t, "mypy", repo.Path("examples/import"))
 		run(t, "mypy", repo.Path("examples/agent/server.py"))
 	})
-	for _, name := range []string{"app", "runs", "late", "worker", "handlers", "hosts", "django", "shop", "import", "job_ends", "agent"} {
+	for _, name := range []string{"app", "runs", "late", "manage", "worker", "handlers", "hosts", "django", "shop", "import", "job_ends", "agent"} {
 		t.Run(name, func(t *testing.T) {
 			run(t, "pytest", "-p", "no:django", "tests/integration/test_"+name+".py")
 		})

@@ -10,9 +10,12 @@ from waybill._application._declared import Invocation, Middleware
 from waybill._application._job import JobHandler
 from waybill._application._queues import JobQueue
 from waybill._application._results import Results, ResultView
+from waybill._application._schedules import ScheduleOptions
 from waybill._application._scope import current_delivery, set_state
+from waybill._application._serving import AppWorker, ServeOptions
 from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions, WaitingStage
 from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
+from waybill._client._control import QueueControl, QueueCounts
 from waybill._client._execution import (
     AwaitedSignal,
     ExecutionCounts,
@@ -36,6 +39,7 @@ from waybill._client._handle import (
     ResultNotKept,
     ResultTimeout,
 )
+from waybill._client._listing import DeadLetter, DeadLetterFilter, Listing, RunFilter
 from waybill._client._receipt import BatchError, Receipt
 from waybill._client._run import Run, RunCancelled, RunError, RunFailed, RunOptions
 from waybill._client._transaction import close_tx, close_tx_async, publish_tx, publish_tx_async
@@ -46,6 +50,7 @@ from waybill._wire._message import Destination, Job, Message, PublishOptions, Qu
 from waybill._wire._options import (
     AppOptions,
     ConnectOptions,
+    CronOptions,
     HandlerOptions,
     ListenOptions,
     ObserveOptions,
@@ -57,6 +62,7 @@ from waybill._wire._queue_options import JobQueueOptions, QueueOptions
 __all__ = [
     "App",
     "AppOptions",
+    "AppWorker",
     "Auth",
     "AwaitedSignal",
     "BatchError",
@@ -68,6 +74,9 @@ __all__ = [
     "Code",
     "Codec",
     "ConnectOptions",
+    "CronOptions",
+    "DeadLetter",
+    "DeadLetterFilter",
     "Delivery",
     "Destination",
     "Duration",
@@ -88,6 +97,7 @@ __all__ = [
     "JobQueueOptions",
     "JoinStatus",
     "ListenOptions",
+    "Listing",
     "Message",
     "MessageCancelled",
     "MessageDead",
@@ -98,6 +108,8 @@ __all__ = [
     "Outcome",
     "PublishOptions",
     "Queue",
+    "QueueControl",
+    "QueueCounts",
     "QueueOptions",
     "Receipt",
     "Reject",
@@ -113,8 +125,11 @@ __all__ = [
     "RunEnd",
     "RunError",
     "RunFailed",
+    "RunFilter",
     "RunOptions",
+    "ScheduleOptions",
     "Scoped",
+    "ServeOptions",
     "Snooze",
     "StageHandler",
     "StageMessage",

@@ -114,6 +114,7 @@ class Declared[**P, C, R]:
         self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={self._full_name}"  # for logs
         self._queue = queue
         self._queue_options: dict[str, Any] = dict(options)
+        self._cron_options = {key: self._queue_options.pop(key, None) for key in _options.CronOptions.__optional_keys__}
         self._concurrency: int | None = self._queue_options.pop("concurrency", None)
         if self._concurrency is not None:
             _options.integer("concurrency", self._concurrency, 1, _options.MAX_CONCURRENCY)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Protocol, overload
 from waybill._application import _codec
 from waybill._application._declared import Declared, check_held
 from waybill._client._client import SyncClient
+from waybill._client._control import QueueControl
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._execution import RunEnd, decode_end
 from waybill._client._handle import Handle
@@ -83,6 +84,11 @@ class JobHandler[**P, C, R](Declared[P, C, R]):
 
     def _end_message(self) -> Message:
         return self.bind()._end_message()
+
+    @property
+    def queue(self) -> QueueControl:
+        """The job's queue, which it may share with other jobs."""
+        return QueueControl(self._queue, self._app._connector, self._app._queues.for_producer(self._queue))
 
     def _to(self) -> Job:
         return self._app._job_destination(self._queue, self._full_name)

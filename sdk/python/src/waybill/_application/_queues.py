@@ -4,17 +4,16 @@ import dataclasses
 from collections.abc import Container, Mapping
 from typing import Any
 
+from waybill._client._control import QueueControl
 from waybill._wire import _options
 from waybill._wire._errors import invalid
 from waybill._wire._message import Declaration
 
 
 @dataclasses.dataclass(frozen=True)
-class JobQueue:
+class JobQueue(QueueControl):
     """A queue that several jobs share, from `App.queue`. Pass it to `App.job`."""
 
-    name: str
-    """The queue's name in the mesh, `APP.QUEUE`."""
     _owner: Queues = dataclasses.field(repr=False)
 
 

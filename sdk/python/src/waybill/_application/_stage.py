@@ -10,6 +10,7 @@ from waybill._application._results import Results
 from waybill._application._scope import Scope, emitting
 from waybill._client._client import Client, SyncClient
 from waybill._client._consumer import Unencodable
+from waybill._client._control import QueueControl, QueueCounts
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._handle import Handle
 from waybill._client._run import Run, RunOptions, Start, new_id
@@ -217,6 +218,18 @@ class StageHandler[**P, C, R](Declared[P, C, R]):
     def message(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """Return a message for `publish_many`."""
         return self._bind_unheld(args, kwargs)._message(execution)
+
+    def queue_in(self, execution: str) -> QueueControl:
+        """Return the stage's queue in one run. Raises INVALID_NAME."""
+        return QueueControl(self._to(execution).name.removeprefix("/queue/"), self._app._connector, None)
+
+    def counts(self) -> QueueCounts:
+        """Return the numbers of the stage's messages in all runs. See `QueueControl.counts`."""
+        return QueueControl(self._queue, self._app._connector, None).counts()
+
+    async def counts_async(self) -> QueueCounts:
+        """The awaitable form of `counts`."""
+        return await QueueControl(self._queue, self._app._connector, None).counts_async()
 
     def _to(self, execution: str) -> Queue:
         return self._app._attach(Queue(execution, self._full_name), self._queue)
