@@ -26,6 +26,8 @@ export type {
 } from "./application/declaration.js";
 export { type EndingOptions, RunEnd } from "./application/ending.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
+export type { DeadLetter, DeadLetterFilter, RunFilter } from "./application/listings.js";
+export type { PurgeOptions, QueueControl, QueueCounts } from "./application/queue-control.js";
 export type { JobQueue } from "./application/queues.js";
 export type { ResultSource, Results, ResultsOf } from "./application/results.js";
 export {
@@ -34,7 +36,9 @@ export {
   RunError,
   type RunStatusOptions,
 } from "./application/run.js";
+export type { CronOptions, ScheduleOptions } from "./application/schedules.js";
 export type { Schema } from "./application/schema.js";
+export type { AppWorker, ServeOptions } from "./application/serving.js";
 export type { SetupHook, WorkerOptions } from "./application/setup.js";
 export type { CloseRunOptions, StartOptions, StartTxOptions } from "./application/start.js";
 export { BatchError, type Client, connect } from "./client/client.js";

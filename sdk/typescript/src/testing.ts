@@ -101,7 +101,7 @@ export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
       executor = new LocalExecutor(app, handlersOf(app), 10);
       await executor.ready();
       worker = (await app.open(executor)).client;
-      await app.serve(worker, 10);
+      await app.subscribe(worker, 10);
     }
     return { url: nats, httpUrl: http, stop };
   } catch (error) {

@@ -151,7 +151,7 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
     const link = await app.open(executor, stopping.signal, drainTimeoutMs);
     const { client } = link;
     try {
-      await app.serve(client, options.concurrency, only);
+      await app.subscribe(client, options.concurrency, only);
       serving = link;
       console.error(`waybill-worker: worker is ready: concurrency=${options.concurrency}`);
       const failure = await Promise.race([stopped, client.closed()]);

@@ -31,7 +31,7 @@ function newApp(t: TestContext, name: string, options: AppOptions = {}): App {
 async function startWorker(t: TestContext, app: App, concurrency = 10) {
   const { client } = await app.open(new LocalExecutor(app, handlersOf(app), concurrency));
   t.after(() => client.close());
-  await app.serve(client, concurrency);
+  await app.subscribe(client, concurrency);
   return client;
 }
 

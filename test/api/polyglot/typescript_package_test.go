@@ -76,7 +76,7 @@ func readFiles(t *testing.T, dir string, names ...string) map[string][]byte {
 // The files start their own meshes with the SDK's test helper.
 func TestTypeScript_ClientAndWorkerPassMeshTests(t *testing.T) {
 	t.Parallel()
-	node := exec.CommandContext(t.Context(), "node", "--test", "app.mesh.js", "client.mesh.js", "handlers.mesh.js", "late.mesh.js", "job-ends.mesh.js", "runs.mesh.js", "worker.mesh.js")
+	node := exec.CommandContext(t.Context(), "node", "--test", "app.mesh.js", "client.mesh.js", "handlers.mesh.js", "late.mesh.js", "job-ends.mesh.js", "manage.mesh.js", "runs.mesh.js", "worker.mesh.js")
 	node.Dir = filepath.Dir(harness.TypeScript(t, typescriptDriverSource))
 	node.Env = append(os.Environ(), "WAYBILL_PROGRAM="+harness.Binary(t))
 	runToEnd(t, node)

@@ -1,5 +1,6 @@
 import { type Client, type Link, open } from "../client/client.js";
 import type { Executor } from "../client/consumer.js";
+import type { ExecutionStatus } from "../client/execution-status.js";
 import { type Control, type Invocation, invoke } from "../client/invoke.js";
 import { publishThrough } from "../client/late-emits.js";
 import { type ConnectOptions, rules } from "../client/options.js";
@@ -11,6 +12,7 @@ import { type Codec, jsonCodec } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
+import type { Message } from "../wire/message.js";
 import { checkName, queuePrefix } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
 import { variable } from "../wire/text.js";
@@ -33,11 +35,14 @@ import {
   type StageOptions,
 } from "./declaration.js";
 import { ExactCodec } from "./exact-codec.js";
+import { type DeadLetter, type DeadLetterFilter, listDeadLetters, listRuns, type RunFilter } from "./listings.js";
 import { JobQueue, JobQueues } from "./queues.js";
 import { recordingLink, recordingScope } from "./recording.js";
 import type { ResultsOf } from "./results.js";
 import { Run } from "./run.js";
+import { cronRules, type ScheduleOptions, Schedules } from "./schedules.js";
 import type { Schema } from "./schema.js";
+import { type AppWorker, type ServeOptions, serve } from "./serving.js";
 import type { Host, Spec } from "./spec.js";
 import {
   type CloseRunOptions,
@@ -78,7 +83,7 @@ const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
 const { onceField } = rules.queue;
 const queueRules = queueRulesOf("named queue");
-const handlerRules = { ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
+const handlerRules = { ...valueRules, ...cronRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
 const stageRules = { ...queueRulesOf("route"), ...handlerRules, results: resultsRule };
 const jobRules = {
@@ -127,6 +132,7 @@ export class App {
   readonly #host: Host;
   readonly #middleware: Middleware[] = [];
   readonly #queues: JobQueues;
+  readonly #schedules = new Schedules();
   readonly #specs = new Map<string, Spec>(); // by source, including the external ones
   #link: Promise<Link> | undefined;
 
@@ -154,7 +160,7 @@ export class App {
    */
   queue(name: string, options: JobQueueOptions = {}): JobQueue {
     is.checkOptions("queue", options, queueRules);
-    return new JobQueue(name, this.#queues.declare(name, options));
+    return new JobQueue(this.#host, name, this.#queues.declare(name, options));
   }
 
   /**
@@ -181,7 +187,7 @@ export class App {
   job(name: string, options: AnyOptions, handler: AnyHandler): Job<unknown, unknown> {
     is.checkOptions("job", options, jobRules);
     is.handler(handler, "handler");
-    return this.#register(new Job(this.#declare("function", name, options), handler, this.#middleware));
+    return this.#register(new Job(this.#declare("function", name, options), handler, this.#middleware), options);
   }
 
   /**
@@ -213,7 +219,7 @@ export class App {
   stage(name: string, options: AnyOptions, handler: AnyHandler): Stage<unknown, unknown> {
     is.checkOptions("stage", options, stageRules);
     is.handler(handler, "handler");
-    return this.#register(new Stage(this.#declare("route", name, options), handler, this.#middleware));
+    return this.#register(new Stage(this.#declare("route", name, options), handler, this.#middleware), options);
   }
 
   /**
@@ -291,6 +297,44 @@ export class App {
     return new Run(this.#host, id);
   }
 
+  /**
+   * Declares that the mesh enqueues `job.message(input)`, or starts a run with `stage.bind(input)`, at each tick. The
+   * name identifies the schedule across deployments. The inputs and headers may have 16 KiB in total.
+   *
+   * Every worker declares all schedules of its program, also with `--only`. The newest definition among the live workers
+   * applies, and a schedule ends once the app has workers and none declares it.
+   *
+   * @throws INVALID_ARGS for an invalid option or a repeated name. An invalid expression fails the worker's start.
+   */
+  schedule(name: string, message: Message | BoundStage, options: ScheduleOptions): void {
+    this.#schedules.add(name, () => message, options);
+  }
+
+  /**
+   * Lists the app's runs, newest first, without their routes, joins, signals and failures. It needs the role `operator`,
+   * which may be restricted to the app.
+   *
+   * @throws UNAVAILABLE if a shard does not respond, so an iteration that ends is complete.
+   */
+  runs(filter: RunFilter = {}): AsyncGenerator<ExecutionStatus, void> {
+    return listRuns(this.#host, filter);
+  }
+
+  /** Like `runs`, for the dead letters of the app's jobs and stages, oldest first. */
+  deadLetters(filter: DeadLetterFilter = {}): AsyncGenerator<DeadLetter, void> {
+    return listDeadLetters(this.#host, filter);
+  }
+
+  /**
+   * Starts a worker in this process, and resolves once it is ready. Handlers run on this event loop, as with
+   * `waybill-worker --in-process`, so they must not block. A timeout aborts a handler's signal, but records no stack.
+   *
+   * @throws the errors of `connect` and of a declaration. It also rejects if a set-up hook fails.
+   */
+  serve(options: ServeOptions = {}): Promise<AppWorker> {
+    return serve(this, options);
+  }
+
   /** Adds middleware to all handlers, including those declared earlier. The first middleware is the outermost. */
   use(middleware: Middleware): this {
     is.handler(middleware, "middleware");
@@ -358,16 +402,17 @@ export class App {
   }
 
   /** @internal Subscribes a client whose executor runs the handlers. Without names, it serves all declarations. */
-  async serve(client: Client, workerConcurrency: number, names?: readonly string[]): Promise<void> {
+  async subscribe(client: Client, workerConcurrency: number, names?: readonly string[]): Promise<void> {
     const served = this.select(names);
     const unchecked = served.filter(({ spec }) => !spec.input.schema).map(({ name }) => name);
     if (unchecked.length > 0) {
       this.log.warn("handlers without a schema cannot hand back the inputs of other versions", { handlers: unchecked });
     }
-    const stages = [...this.declarations.values()].filter((declaration) => declaration instanceof Stage);
-    const queues = [...stages, ...served].map(({ spec }) => spec.queue);
+    const isShared = (d: Declaration<never, unknown>) =>
+      d instanceof Stage || this.#schedules.usesQueue(d.spec.queue.name);
+    const queues = [...[...this.declarations.values()].filter(isShared), ...served].map(({ spec }) => spec.queue);
     const jobs = served.filter((declaration) => declaration instanceof Job);
-    client.declareApplication(this.name, queues, jobs.length, workerConcurrency);
+    client.declareApplication(this.name, queues, jobs.length, workerConcurrency, this.#schedules.all);
     await Promise.all(
       served.map((declaration) => {
         const { fullName } = declaration.spec;
@@ -381,7 +426,7 @@ export class App {
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue: shared, ...rest } = options;
-    const { setup, concurrency, results, onEnd, ...queueOptions } = rest;
+    const { setup, concurrency, results, onEnd, cron: _cron, timeZone: _zone, skipIfPending: _skip, ...queueOptions } = rest;
     if (queueOptions.onceField && results) {
       throw invalidArgs(`${quote(name)} has both onceField and results: a join cannot have a once key`);
     }
@@ -411,7 +456,12 @@ export class App {
     return spec;
   }
 
-  #register<D extends Declaration<unknown, unknown>>(declaration: D): D {
+  #register<D extends Job<unknown, unknown> | Stage<unknown, unknown>>(declaration: D, options: AnyOptions): D {
+    const { cron, timeZone, skipIfPending } = options;
+    if (cron || timeZone || skipIfPending) {
+      const messageOf = () => (declaration instanceof Stage ? declaration.bind({}) : declaration.message({}));
+      this.#schedules.add(declaration.name, messageOf, { cron, timeZone, skipIfPending });
+    }
     this.declarations.set(declaration.spec.source, declaration);
     return declaration;
   }

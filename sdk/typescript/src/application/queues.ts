@@ -4,17 +4,19 @@ import { encodeQueueOptions } from "../client/queue-encoding.js";
 import type { QueueOptions } from "../client/queue-options.js";
 import { invalidArgs, quote } from "../wire/errors.js";
 import { checkName } from "../wire/names.js";
-import type { Spec } from "./spec.js";
+import { QueueControl } from "./queue-control.js";
+import type { Host, Spec } from "./spec.js";
 
 /** A named queue that several jobs share. Create one with `App.queue`. */
-export class JobQueue {
+export class JobQueue extends QueueControl {
   /** The name of the queue, without the app's name. */
   readonly name: string;
   /** @internal */
   readonly declared: Spec["queue"];
 
   /** @internal */
-  constructor(name: string, declared: Spec["queue"]) {
+  constructor(host: Host, name: string, declared: Spec["queue"]) {
+    super(host, declared);
     this.name = name;
     this.declared = declared;
   }

@@ -37,7 +37,8 @@ export interface StartOptions<R = unknown> extends StartTxOptions<R>, RequestOpt
 /** The options of `App.closeExecution`, for a run whose result has the type R. The default timeout is 25 s. */
 export interface CloseRunOptions<R = unknown> extends EndingOptions<R>, RequestOptions {}
 
-const startTxRules: is.Rules<StartTxOptions> = {
+/** @internal */
+export const startTxRules: is.Rules<StartTxOptions> = {
   ...endingRules,
   execution: rerunRules.execution,
   deadlineMs: is.duration,

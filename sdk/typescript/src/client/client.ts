@@ -187,7 +187,13 @@ export class Client {
   };
 
   /** @internal Makes this client a worker of an application. Call it before the first subscription. */
-  declareApplication(name: string, declared: readonly DeclaredQueue[], jobCount: number, concurrency: number): void {
+  declareApplication(
+    name: string,
+    declared: readonly DeclaredQueue[],
+    jobCount: number,
+    concurrency: number,
+    schedules: readonly object[] = [],
+  ): void {
     this.#session.expectedFunctions = jobCount;
     const queues = Object.fromEntries(declared.map((queue) => [queue.name, encodeQueueOptions(queue.options)]));
     const startedAt = performance.now();
@@ -196,7 +202,14 @@ export class Client {
       uptime_ms: Math.round(performance.now() - startedAt),
       concurrency,
       queues,
+      schedules: schedules.length > 0 ? schedules : undefined,
     });
+  }
+
+  /** @internal Creates a queue of an application that the mesh has reported as missing. */
+  async redeclareQueue(queue: DeclaredQueue, options: RequestOptions): Promise<void> {
+    this.#declarer.forget(queue);
+    await this.#declarer.declare(queue, this.#limitOf(options));
   }
 
   /** @internal Declares the queues of an application to which the messages go, unless they are known to exist. */

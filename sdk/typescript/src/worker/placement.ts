@@ -1,6 +1,7 @@
 // Decides which processes run a worker's handlers, and which limits apply to them.
 
 import type { App } from "../application/app.js";
+import { setUp } from "../application/serving.js";
 import type { WorkerOptions } from "../application/setup.js";
 import { Capacity } from "../client/capacity.js";
 
@@ -47,10 +48,6 @@ export async function runSetupHooks(app: App, sources: Iterable<string>): Promis
     const declaration = app.declarations.get(source);
     if (!declaration) throw new Error(`the app no longer declares ${source}: restart the worker`);
     await declaration.spec.host.blobs.load();
-    try {
-      await declaration.setUp();
-    } catch (cause) {
-      throw new Error(`the set-up hook of ${declaration.name} failed`, { cause });
-    }
+    await setUp(declaration);
   }
 }
