@@ -81,6 +81,9 @@ func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	f.call = c
 	resent := r.isDeduplicated() && r.resend(ctx, f, msg)
 	receipt, err := sender.waitOrAbandon(ctx, f)
+	if protocol.CodeOf(err) == protocol.CodeForbidden && c.denied {
+		return nil, err // NATS has denied the copies too, because they were sent on the same connection
+	}
 	if err != nil && (resent || protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
 		r.maybeStored = true
 		if limit := c.since.Add(clientwire.PublishRetryWindow); limit.Before(r.deadline) {
@@ -141,6 +144,8 @@ func (r *publishRetry) finalError(ctx context.Context, last error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
+	case r.maybeStored && protocol.CodeOf(last) != "" && !isTransient(last):
+		return protocol.Errorf(protocol.CodeTimeout, "publish failed (%v) after an attempt without a result: %s", last, unknownOutcome)
 	case r.maybeStored:
 		return protocol.Errorf(protocol.CodeTimeout, "publish timed out: %s", unknownOutcome)
 	default:

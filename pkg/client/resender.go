@@ -66,6 +66,7 @@ type attempts struct {
 
 	unanswered  bool  // the latest attempt has no reply
 	maybeStored bool  // an earlier attempt has an unknown result
+	wasCutOff   bool  // an attempt on an earlier connection has an unknown result
 	refusal     error // why the latest attempt failed
 	finished    bool
 }
@@ -184,7 +185,11 @@ func (r *resender) finish(c *call, err error) error {
 		}
 	}
 	r.advance(l)
-	switch unknown := a.maybeStored || a.unanswered && !c.denied; {
+	unknown := a.maybeStored || a.unanswered
+	if c.denied { // NATS has denied every attempt on this connection
+		unknown = a.wasCutOff
+	}
+	switch {
 	case err == nil, errors.Is(err, context.Canceled), unknown == (protocol.CodeOf(err) == protocol.CodeTimeout):
 		return err
 	case unknown:
@@ -267,6 +272,9 @@ func (r *resender) connectionLost(now time.Time) (lost []*call) {
 	for _, l := range r.pipelines {
 		l.stalled, l.waitSince = true, time.Time{}
 		lost = append(lost, l.calls...)
+	}
+	for _, c := range lost {
+		c.attempts.wasCutOff = c.attempts.maybeStored || c.attempts.unanswered
 	}
 	return slices.DeleteFunc(lost, func(c *call) bool { return c.canRepeat(now) })
 }

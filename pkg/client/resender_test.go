@@ -214,3 +214,24 @@ func TestResender_KeepsSlotUntilResult(t *testing.T) {
 		}
 	})
 }
+
+func TestResender_DenialCoversOnlyAttemptsOnItsConnection(t *testing.T) {
+	testResender(t, func(f *resenderFixture) {
+		deny := func(name string, want protocol.Code) {
+			f.calls[name].denied = true
+			if got := f.finish(f.calls[name], protocol.Errorf(protocol.CodeForbidden, "denied")); protocol.CodeOf(got) != want {
+				f.t.Errorf("%s: got %v, want %s", name, got, want)
+			}
+		}
+		f.start("slow")
+		f.probeAfter(resendInterval)
+		f.wantSent("slow", "slow")
+		deny("slow", protocol.CodeForbidden)
+
+		f.start("interrupted")
+		f.connectionLost(time.Now())
+		f.probeAfter(0)
+		f.wantSent("interrupted", "interrupted")
+		deny("interrupted", protocol.CodeTimeout)
+	})
+}

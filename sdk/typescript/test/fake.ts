@@ -51,6 +51,10 @@ export class FakeConnection extends EventEmitter {
 
   unsubscribe(): void {}
 
+  forbidden(action: string): WaybillError {
+    return new WaybillError("FORBIDDEN", action);
+  }
+
   notConnected(): WaybillError {
     return new WaybillError("UNAVAILABLE", "not connected");
   }

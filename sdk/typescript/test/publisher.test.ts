@@ -95,6 +95,21 @@ test("the code is TIMEOUT only if the message may have been stored", async (t) =
   assert.deepEqual(await Promise.all(results), ["TIMEOUT", "UNAVAILABLE", "UNAVAILABLE"]);
 });
 
+test("a denial covers the repetitions on its connection, but no attempt on an earlier one", async (t) => {
+  const { fake, publish, advance } = setUp(t);
+  const slow = publish("slow");
+  await fake.take();
+  await advance(100);
+  fake.emit("denied", (await advance(1000))[0]!.subject);
+  assert.equal(await slow, "FORBIDDEN");
+
+  const interrupted = publish("interrupted");
+  await fake.take();
+  fake.emit("disconnected");
+  fake.emit("denied", (await advance(1000))[0]!.subject);
+  assert.equal(await interrupted, "TIMEOUT");
+});
+
 test("a publish without room for its slot is sent without it, and is then never repeated", async (t) => {
   const { fake, publish, advance } = setUp(t);
   const result = publish("a");

@@ -101,6 +101,7 @@ class Call {
   usesSlot = false; // the latest attempt named the slot
   isUnanswered = false; // the latest attempt has no reply
   unknownAttempts = 0; // attempts that may have stored the message
+  cutOffAttempts = 0; // those of them that were sent on an earlier connection
   refusal: WaybillError | undefined;
 
   constructor(
@@ -322,7 +323,8 @@ export class Publisher {
   #onDenied(subject: string): void {
     for (const call of this.#calls.values()) {
       if (call.subject !== subject || !call.isUnanswered) continue;
-      call.unknownAttempts--;
+      // NATS has denied every attempt on this connection.
+      call.unknownAttempts = Math.min(call.unknownAttempts - 1, call.cutOffAttempts);
       this.#fail(call, this.#forbidden(call));
     }
     this.#admit();
@@ -337,7 +339,10 @@ export class Publisher {
   #onDisconnect(): void {
     this.#shards.invalidate(); // the next connection may lead to a new mesh
     for (const pipeline of this.#pipelines) pipeline.isStalled = true;
-    for (const call of this.#calls.values()) call.isUnanswered = false;
+    for (const call of this.#calls.values()) {
+      call.isUnanswered = false;
+      call.cutOffAttempts = call.unknownAttempts;
+    }
   }
 
   /** Fails the calls that are out of time or were aborted, and probes the pipelines that make no progress. */
