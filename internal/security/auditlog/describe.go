@@ -113,10 +113,12 @@ func outcomeOf(reply any) string {
 	}
 }
 
-// isExempt reports whether a request is never recorded: a dry run, or the removal of a temporary
-// execution, which follows every diagnostic test and would displace other entries.
+// isExempt reports whether a request is never recorded: a dry run, or one so frequent that it would displace
+// other entries. Those are a signal, unless it replaces a value, and the removal of a diagnostic test's execution.
 func isExempt(request any) bool {
 	switch q := request.(type) {
+	case Signal:
+		return !q.Replace
 	case wire.ConfigEdit:
 		return q.Check
 	case wire.TaskStartRequest:

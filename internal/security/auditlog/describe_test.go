@@ -60,7 +60,7 @@ var samples = map[string]struct {
 		Skip{Execution: "e", All: true}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e all=true", "state=running",
 	},
 	clientwire.SubjectExecutionSignal + "*": {
-		Signal{Execution: "e", Name: "go"}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e signal=go", "state=running",
+		Signal{Execution: "e", Name: "go", Replace: true}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e signal=go replace=true", "state=running",
 	},
 	clientwire.SubjectExecutionCancel + "*": {
 		wire.ExecutionRequest{Execution: "e"}, protocol.ExecutionStatus{State: protocol.ExecutionCancelled}, "execution=e", "state=cancelled",
@@ -157,6 +157,8 @@ func TestEntry_SkipsRequestsThatAreNotChanges(t *testing.T) {
 		"same definition":      {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}}, false},
 		"failed definition":    {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}, Err: refused}, true},
 		"shard without a loss": {Operation{Request: wire.AcceptLossRequest{}, Reply: wire.AcceptLossReply{}}, false},
+		"signal":               {Operation{Request: Signal{Execution: "e", Name: "go"}}, false},
+		"refused signal":       {Operation{Request: Signal{Execution: "e", Name: "go"}, Err: refused}, false},
 		"diagnostic cleanup":   {Operation{Request: wire.ExecutionRequest{Execution: "waybill-diagnosis-1"}}, false},
 	} {
 		if _, got := newEntry(&test.op); got != test.want {

@@ -127,7 +127,7 @@ func TestWebhook_EmitsJoinAndReturnsResults(t *testing.T) {
 	}
 }
 
-func TestExecutionSignal_ReleasesMessageAndIsAuditedWithoutValue(t *testing.T) {
+func TestExecutionSignal_ReleasesMessageAndAuditsOnlyReplacement(t *testing.T) {
 	g := startSecured(t)
 	const post, value = "POST " + api + "/executions", `{"reviewer":9007199254740993}`
 	_, err := g.sdk.Work(t.Context(), "A", "review", func(_ context.Context, d *client.Delivery) error {
@@ -151,10 +151,16 @@ func TestExecutionSignal_ReleasesMessageAndIsAuditedWithoutValue(t *testing.T) {
 	}
 	g.expect("producer-a", post+"/A/signal", `{"name": "approval"}`, http.StatusConflict, "")
 	g.expect("viewer", "GET "+api+"/executions/A/status?wait_ms=25000&include=result", "", http.StatusOK, `"result_json":`+value)
-	harness.Await(t, "the audit log has the signal", func() bool {
-		page := read[wire.AuditLogPage](t, g.as("operator", "GET "+api+"/audit", ""), http.StatusOK)
-		return slices.ContainsFunc(page.Entries, func(e wire.AuditLogEntry) bool {
-			return e.Action == "execution.signal" && e.Actor == "producer-a" && e.Target == "execution=A signal=approval" && e.Result == wire.AuditLogOK
+	// The replacement is refused, but recorded, unlike the signals before it.
+	g.expect("producer-a", post+"/A/signal", `{"name": "approval", "replace": true}`, http.StatusConflict, "")
+	var entries []wire.AuditLogEntry
+	harness.Await(t, "the audit log has the replacement", func() bool {
+		entries = read[wire.AuditLogPage](t, g.as("operator", "GET "+api+"/audit?action=execution.signal", ""), http.StatusOK).Entries
+		return slices.ContainsFunc(entries, func(e wire.AuditLogEntry) bool {
+			return e.Actor == "producer-a" && e.Target == "execution=A signal=approval replace=true"
 		})
 	})
+	if len(entries) != 1 {
+		t.Errorf("got the audit entries %+v, want only the replacement", entries)
+	}
 }
