@@ -33,6 +33,8 @@ const (
 	RoleProducer Role = "producer"
 	// RoleWorker is a producer that also handles messages, serves functions and defines named queues.
 	RoleWorker Role = "worker"
+	// RoleMetrics reads only the gateway's /metrics, which contains no payloads. It needs format.MetricsRole.
+	RoleMetrics Role = "metrics"
 	// RoleViewer reads queues, dead letters, histories and metrics, and changes nothing.
 	RoleViewer Role = "viewer"
 	// RoleOperator is a worker and a viewer that also redrives, discards and deletes messages,
@@ -49,8 +51,9 @@ const (
 // its kind, except in Applications. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>". An entry of
 // Executions that ends in "*", such as "acme-*", permits every id with that prefix.
 type Restrictions struct {
-	// Applications permits, for each application APP, the routes and named queues APP.*, the namespace APP and the
-	// application's executions. An operator can have no other restriction.
+	// Applications permits, for each application APP, the routes, named queues and consumer groups APP.*, the namespace
+	// APP and the application's executions. The other lists permit only sending to what an application owns. An operator
+	// can have no other restriction.
 	Applications []string `json:"applications,omitempty"`
 	// Executions permits only executions and routes that belong to no application.
 	Executions []string `json:"executions,omitempty"`

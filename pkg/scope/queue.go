@@ -86,11 +86,14 @@ func ExecutionOf(queue string) string {
 	return execution
 }
 
-// ApplicationOf returns the application that owns a route or a named queue, which is the text before the first dot:
-// "shop" for shop.parse, /queue/run-1/shop.parse and /jobs/shop.mails. It returns "" for a name without a dot, and for the
-// full name of a topic or of its queues. It does not validate the name.
+// ApplicationOf returns the application that owns a route, a named queue or a consumer group's queue, which is the text
+// before the first dot of its name: "shop" for shop.parse, /queue/run-1/shop.parse, /jobs/shop.mails and
+// orders::@shop.billing. It returns "" for a name without a dot, and for the full name of a topic or of the queue of an
+// observer or a listener. It does not validate the name.
 func ApplicationOf(name string) string {
-	if strings.HasPrefix(name, TopicPrefix) || strings.Contains(name, memberSeparator) {
+	if _, group, isGroup := strings.Cut(name, memberSeparator+groupPrefix); isGroup {
+		name = group
+	} else if strings.HasPrefix(name, TopicPrefix) || strings.Contains(name, memberSeparator) {
 		return ""
 	}
 	application, _, found := strings.Cut(name[strings.LastIndexByte(name, '/')+1:], ".")

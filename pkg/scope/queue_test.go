@@ -112,6 +112,7 @@ func TestApplicationOf_IsTextBeforeFirstDot(t *testing.T) {
 	for name, want := range map[string]string{
 		"shop.a.b": "shop", "/queue/run/shop-admin.a": "shop-admin", "*/shop.a": "shop", "/jobs/shop.a": "shop",
 		"shop": "", "/queue/run/a": "", "/topic/shop.a": "", "shop.a::@group": "",
+		"shop.a::@till.b": "till", "shop.a::observer:till.b": "", "shop.a::listen:1": "",
 	} {
 		if got := scope.ApplicationOf(name); got != want {
 			t.Errorf("%s: got %q, want %q", name, got, want)

@@ -52,8 +52,8 @@ func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracin
 	}
 }
 
-// parent is a set of queues that has an index: those of a topic, an execution, an application, or an application within an
-// execution.
+// parent is a set of queues that has an index: those of a topic, an execution, an application, or an application within a
+// topic or an execution.
 type parent struct{ topic, execution, application string }
 
 // parents returns the parents of a queue whose narrowest parent is p.
@@ -61,8 +61,8 @@ func (p parent) parents() []parent {
 	switch {
 	case p == parent{}:
 		return nil
-	case p.execution != "" && p.application != "":
-		return []parent{p, {execution: p.execution}, {application: p.application}}
+	case p.topic+p.execution != "" && p.application != "":
+		return []parent{p, {topic: p.topic, execution: p.execution}, {application: p.application}}
 	default:
 		return []parent{p}
 	}

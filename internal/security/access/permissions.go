@@ -35,17 +35,21 @@ func PermissionsOf(u *wire.User) Permissions {
 	if u.Role == wire.RoleService {
 		return Permissions{Publish: Subjects{Allow: []string{">"}}, Subscribe: Subjects{Allow: []string{">"}}}
 	}
+	if u.Role == metrics {
+		none := Subjects{Allow: []string{clientwire.InboxPrefix + u.Name + ".>"}, Deny: []string{">"}}
+		return Permissions{Publish: none, Subscribe: none}
+	}
 	p := Permissions{
 		Publish:   Subjects{Allow: endpointSubjects(u)},
 		Subscribe: Subjects{Allow: []string{clientwire.InboxPrefix + u.Name + ".>"}},
 	}
-	namespaces := Namespace.permitted(u.Restrictions)
+	called, served := Namespace.permitted(u.Restrictions), servedNamespaces(u.Restrictions)
 	if u.Restrictions.IsZero() {
-		namespaces = []string{"*"}
+		called, served = []string{"*"}, []string{"*"}
 	}
 	// Calls go directly from the caller to a worker, so their subjects name no user. The plain
 	// subjects of the built-in functions lie among them and must be denied.
-	functions := expand(clientwire.SubjectFunction, namespaces, ".>")
+	functions := expand(clientwire.SubjectFunction, called, ".>")
 	if Includes(u.Role, producer) && len(functions) > 0 {
 		p.Publish.Allow = append(p.Publish.Allow, functions...)
 		p.Publish.Deny = builtinSubjects()
@@ -56,9 +60,9 @@ func PermissionsOf(u *wire.User) Permissions {
 	}
 	p.Publish.Allow = append(p.Publish.Allow, clientwire.SubjectOutcome+"*.*", wire.WorkerReplyPrefix+u.Name+".>")
 	p.Subscribe.Allow = append(p.Subscribe.Allow, wire.DeliverSubject(u.Name, ">"), clientwire.UserSubject(u.Name, clientwire.SubjectWorker+">"))
-	if len(functions) > 0 {
+	if len(served) > 0 {
 		p.Publish.Allow = append(p.Publish.Allow, clientwire.CallPrefix+"*.*")
-		p.Subscribe.Allow = append(p.Subscribe.Allow, functions...)
+		p.Subscribe.Allow = append(p.Subscribe.Allow, expand(clientwire.SubjectFunction, served, ".>")...)
 		p.Subscribe.Deny = builtinSubjects()
 	}
 	return p

@@ -53,6 +53,7 @@ func RuleFor(subject string) (Rule, bool) {
 const (
 	producer = wire.RoleProducer
 	worker   = wire.RoleWorker
+	metrics  = wire.RoleMetrics
 	viewer   = wire.RoleViewer
 	operator = wire.RoleOperator
 	admin    = wire.RoleAdmin

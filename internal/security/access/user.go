@@ -16,10 +16,11 @@ import (
 var included = map[wire.Role][]wire.Role{
 	producer:         {producer},
 	worker:           {producer, worker},
-	viewer:           {viewer},
-	operator:         {producer, worker, viewer, operator},
-	admin:            {producer, worker, viewer, operator, admin},
-	wire.RoleService: {producer, worker, viewer, operator, admin, wire.RoleService},
+	metrics:          {metrics},
+	viewer:           {metrics, viewer},
+	operator:         {producer, worker, metrics, viewer, operator},
+	admin:            {producer, worker, metrics, viewer, operator, admin},
+	wire.RoleService: {producer, worker, metrics, viewer, operator, admin, wire.RoleService},
 }
 
 // Includes reports whether role has all access that required has.
@@ -67,7 +68,8 @@ func (k Kind) permitted(r wire.Restrictions) []string {
 }
 
 // Permits reports whether r permits a name of the given kind. For an execution, it applies only if the execution belongs
-// to no application; see PermitsRun.
+// to no application; see PermitsRun. For a named queue or a namespace, it covers only sending; see PermitsJobs and
+// CheckServing.
 func Permits(r wire.Restrictions, kind Kind, name string) bool {
 	if r.IsZero() || kind == Queue && PermitsApplication(r, scope.ApplicationOf(name)) || kind == Namespace && PermitsApplication(r, name) {
 		return true
@@ -177,7 +179,7 @@ func Validate(u *wire.User) error {
 		return err
 	}
 	if included[u.Role] == nil {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid role %.64q: must be producer, worker, viewer, operator, admin or service", u.Role)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid role %.64q: must be producer, worker, metrics, viewer, operator, admin or service", u.Role)
 	}
 	r := u.Restrictions
 	if isPlain := len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) > 0; !r.IsZero() && u.Role != producer && u.Role != worker && (isPlain || u.Role != operator) {

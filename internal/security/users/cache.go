@@ -69,6 +69,14 @@ func (c *Cache) Reservation(id string) (application string, isReserved bool) {
 	return c.reserved.find(id)
 }
 
+// HasRestrictedUsers reports whether a restricted user may use the execution with the given id and application, which is ""
+// if it has none.
+func (c *Cache) HasRestrictedUsers(id, application string) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.reserved.permitRun(id, application)
+}
+
 // Get returns a user's record, which the caller must not modify, or an unrestricted user if the name is empty. It returns
 // FORBIDDEN unless the user exists, and UNAVAILABLE if its record could never be read. Only the first call for a user can
 // wait for the store, and later ones do not allocate.

@@ -51,3 +51,16 @@ func (rs *reservations) find(id string) (application string, isReserved bool) {
 	}
 	return "", isReserved
 }
+
+// permitRun implements Cache.HasRestrictedUsers.
+func (rs *reservations) permitRun(id, application string) bool {
+	if application != "" {
+		return rs.applications[application] > 0
+	}
+	for end := range len(id) + 1 {
+		if rs.prefixes[id[:end]] > 0 {
+			return true
+		}
+	}
+	return rs.ids[id] > 0
+}

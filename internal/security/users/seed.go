@@ -106,6 +106,9 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 	if err := s.checkAccounts(ctx, newNames(pending)...); err != nil {
 		return nil, err
 	}
+	if err := s.checkAdded(ctx, newAccess(pending)...); err != nil {
+		return nil, err
+	}
 	for _, p := range pending {
 		if !p.isStored() {
 			change, err := s.storeSeeding(ctx, p, log)

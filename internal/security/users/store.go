@@ -190,8 +190,9 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.C
 	return u, u.Credentials[i], nil
 }
 
-// Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
-// before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
+// Add creates a user. It returns CONFLICT if the name is in use, the credential has been used before, or
+// access.CheckNamespaces fails. It returns UNSUPPORTED if the role needs a higher format level, and INVALID_NAME or
+// INVALID_ARGS if the request is invalid.
 func (s *Store) Add(ctx context.Context, q wire.UserAddRequest) (*wire.User, error) {
 	r := newRecord(&q)
 	if err := access.Validate(&r.User); err != nil {
@@ -202,6 +203,9 @@ func (s *Store) Add(ctx context.Context, q wire.UserAddRequest) (*wire.User, err
 		return nil, exists
 	}
 	if err := s.checkAccounts(ctx, q.Name); err != nil {
+		return nil, err
+	}
+	if err := s.checkAdded(ctx, &r.User); err != nil {
 		return nil, err
 	}
 	if err := s.claim(ctx, q.Name, q.Credential); err != nil {

@@ -184,8 +184,8 @@ func (m *applicationMesh) attackExecutions(t *testing.T) {
 		}
 	}
 	victim.wantCode(t, clientwire.SubjectExecutionStatus+"shop-admin-unused", nil, `{"wait_ms": 1}`, protocol.CodeNotFound)
-	victim.wantCode(t, clientwire.SubjectExecutionCancel+"cancelled-early", nil, `{}`, "")
-	victim.wantCode(t, clientwire.PublishQueueSubject("cancelled-early", "shop-admin.s"), nil, "x", protocol.CodeExecutionClosed)
+	victim.wantCode(t, clientwire.SubjectExecutionCancel+"shop-admin-cancelled", nil, `{}`, "")
+	victim.wantCode(t, clientwire.PublishQueueSubject("shop-admin-cancelled", "shop-admin.s"), nil, "x", protocol.CodeExecutionClosed)
 }
 
 // nameOperations use the stage APP.s or the named queue APP.q of an application.

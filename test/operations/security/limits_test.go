@@ -21,12 +21,12 @@ import (
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
-// tenant adds a worker that may use only the names that equal its own, and the named queues below it.
+// tenant adds a worker that may use only the names that equal its own, and the application of that name.
 func tenant(t *testing.T, m *secured.Mesh, name string, limits wire.Limits) secured.User {
 	t.Helper()
 	u, credential := m.NewCredential(t, name)
 	r := only(name)
-	r.Queues = []string{name + ".>"}
+	r.Applications = []string{name}
 	m.AsAdmin(t, wire.OpUserAdd.Subject, wire.UserAddRequest{Name: name, Role: wire.RoleWorker, Restrictions: r, Limits: limits, Credential: credential})
 	return u
 }

@@ -14,7 +14,7 @@ import (
 const exampleUser = "USER"
 
 // userRoles are the roles that the tables compare. The role service can use every subject.
-var userRoles = []wire.Role{wire.RoleProducer, wire.RoleWorker, wire.RoleViewer, wire.RoleOperator, wire.RoleAdmin}
+var userRoles = []wire.Role{wire.RoleProducer, wire.RoleWorker, wire.RoleMetrics, wire.RoleViewer, wire.RoleOperator, wire.RoleAdmin}
 
 func TestReference_AccessIsCurrent(t *testing.T) {
 	p := newPage("Access control")
@@ -31,7 +31,8 @@ func (p *page) roles() {
 	purposes := map[wire.Role]string{
 		wire.RoleProducer: "Publish messages, create an application's queues, enqueue jobs, call functions, follow and cancel messages by their handles, and start, signal, close, cancel and wait for executions",
 		wire.RoleWorker:   "Handle messages, serve functions and change named queues",
-		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
+		wire.RoleMetrics:  "Read `/metrics`, which has the names of queues and functions, but no payloads. It cannot use NATS",
+		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories and the masked configuration",
 		wire.RoleOperator: "Redrive, discard and delete messages, manage webhooks and read the audit log",
 		wire.RoleAdmin:    "Change the configuration, manage users and take backups, which contain all payloads and secrets",
 		wire.RoleService:  "Use every subject, including storage. Only for the mesh's own service programs",
@@ -57,21 +58,46 @@ func (p *page) restrictions() {
 		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
 		"The name `*` permits all names of its kind, except applications. Each list holds at most 64 names.")
 	p.table([][]string{
-		{"`--application`", "The [application's](#applications) routes, named queues, namespace, executions and declarations", "No"},
+		{"`--application`", "The [application's](#applications) routes, named queues, consumer groups, namespace, executions and declarations", "No"},
 		{"`--execution`", "Publishing to and consuming the execution's routes without a dot, and closing, signalling, cancelling and waiting for it, unless an application owns it", "A prefix, such as `acme-*`"},
-		{"`--topic`", "Publishing to, observing and listening to the topic", "Yes"},
-		{"`--queue`", "Enqueuing to, receiving jobs from and defining the named queue", "Yes"},
-		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
+		{"`--topic`", "Publishing to, observing and listening to the topic, and joining its consumer groups without a dot", "Yes"},
+		{"`--queue`", "Enqueuing to the named queue. If its name has no dot, also receiving its jobs and defining it", "Yes"},
+		{"`--namespace`", "Calling and enqueuing jobs for the namespace's functions, and [serving them](#namespaces-of-no-application) unless it is an application's. With `--queue`, the default is `default`", "No"},
 	}, "Flag of `waybill user add`", "Permits", "Patterns")
 	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
 		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun.")
+	p.applications()
+}
+
+func (p *page) applications() {
 	p.heading(3, "Applications")
-	p.text("The application `APP` owns the routes and named queues `APP.*`, the namespace `APP`, and each execution whose first route is one of its own. " +
-		"A restricted user needs the application for any of those routes, even as a follow-up or a final stage. " +
-		"To let another team enqueue its jobs, grant `--queue APP.NAME --namespace APP`. That team can then call all of its functions.")
-	p.text("An unused execution id that starts with `APP-` is reserved for the longest such application that a user has. " +
-		"Any other id that matches an `--execution`, except `*`, is reserved for the users with that restriction. " +
-		"Other restricted users get `FORBIDDEN`.")
+	p.text("**What is named after an application belongs to it. A restricted user needs `--application` to consume, serve or define it. " +
+		"Other restrictions permit at most sending to it.**")
+	p.table([][]string{
+		{"The named queues `billing.*`", "Enqueue, with `--queue billing.refund --namespace billing`"},
+		{"The namespace `billing`", "Call all of its functions, with `--namespace billing`"},
+		{"The consumer groups `billing.*`", "Publish to their topic, with `--topic`"},
+		{"The routes `billing.*`", "Nothing, not even emit a follow-up or name a final stage"},
+		{"Each execution whose first route is `billing.*`", "Nothing"},
+	}, "`billing` owns", "Another restricted user can")
+	p.text("A named queue or consumer group without a dot, and the namespace `default`, belong to no application. All users that are permitted them share them.")
+	p.heading(3, "Execution ids")
+	p.text("Ids are shared by the whole mesh, so start each with the application's name, as in `billing-order-7`. These unused ids are reserved:")
+	p.table([][]string{
+		{"Starts with `APP-`, for an application that a user has", "The longest such application"},
+		{"Matches an `--execution` other than `*`", "The users with that restriction"},
+		{"Ends like the id of a scheduled run, as in `-20270328T000000Z`", "Schedules"},
+	}, "Id (the first matching row applies)", "Reserved for")
+	p.text("Other restricted users get `FORBIDDEN`. An id that is not reserved, such as `order-7`, goes to the first execution that uses it. " +
+		"A restricted user that cancels it earlier gets `NOT_FOUND`, and the id stays free.")
+	p.text("An execution that a restricted user may use accepts further input only for the routes of its own application. " +
+		"If `shop` has opened `crawl-7`, a publish to `crawl-7/billing.fetch` or a close with that final stage fails with `CONFLICT`, even for an unrestricted user. " +
+		"To combine applications in one execution, name their routes in its start, or emit the messages from its handlers. Its owner can then read their results.")
+	p.heading(3, "Namespaces of no application")
+	p.text("A worker with `--namespace mail` can serve the functions of `mail`, unless it has an `--application` or a `--queue` that starts with `mail.`. " +
+		"With `--namespace '*'`, it can call every namespace, but serve only `default`.")
+	p.text("`waybill user add` and the users file keep such a worker from serving an application. " +
+		"They refuse it with `CONFLICT` if a user has `--application mail`, and they refuse that user if the worker exists.")
 }
 
 func (p *page) requestSubjects(t *testing.T) {
@@ -98,7 +124,7 @@ func (p *page) requestSubjects(t *testing.T) {
 		"Everything else is `FORBIDDEN`, including message histories, workers, schedules, webhooks, metrics and the audit log.")
 	p.table([][]string{
 		{"Executions", "Those of its applications"},
-		{"Queue listings and dead letters", "Those of its stages and named queues. `--all` selects only these"},
+		{"Queue listings and dead letters", "Those of its stages, named queues and consumer groups. `--all` selects only these"},
 		{"Pausing, resuming, purging, showing options, and ready, running or delayed messages", "One of its queues, which the request must name"},
 		{"Tasks", "Those that are limited to its applications. An application can have 8 active tasks"},
 	}, "Subject", "Scope")

@@ -29,11 +29,11 @@ type userCmd struct {
 // restrictionFlags are not split at commas, because that would drop an empty value and leave the
 // user unrestricted.
 type restrictionFlags struct {
-	Application []string `sep:"none" help:"Let the user use the stages, jobs, functions and executions of this application. Repeatable." placeholder:"NAME"`
+	Application []string `sep:"none" help:"Let the user use the stages, jobs, functions, consumer groups and executions of this application. Repeatable." placeholder:"NAME"`
 	Execution   []string `sep:"none" help:"Let the user use this execution (one run of a pipeline), or those with a prefix such as 'acme-*', unless an application owns them. Repeatable." placeholder:"ID"`
 	Topic       []string `sep:"none" help:"Let the user use this topic, or those matching a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
-	Queue       []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
-	Namespace   []string `sep:"none" help:"Let the user use the functions in this namespace. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`
+	Queue       []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'billing.>'. A queue APP.NAME belongs to an application, so the user can only enqueue to it. Repeatable." placeholder:"QUEUE"`
+	Namespace   []string `sep:"none" help:"Let the user use the functions in this namespace, or only call them if it is an application's. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`
 }
 
 func (f *restrictionFlags) restrictions() wire.Restrictions {
@@ -51,7 +51,7 @@ type credentialFlags struct {
 
 type userAddCmd struct {
 	Name string    `arg:"" help:"Name of the user: up to 32 lowercase letters, digits, _ and -."`
-	Role wire.Role `required:"" help:"Role: producer, worker, viewer, operator, admin or service." placeholder:"ROLE"`
+	Role wire.Role `required:"" help:"Role: producer, worker, metrics, viewer, operator, admin or service." placeholder:"ROLE"`
 	restrictionFlags
 	credentialFlags
 
@@ -77,7 +77,7 @@ func (c *userAddCmd) Run(a *app) error {
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
 	defer cancel()
-	files := newCredentialFiles(c.Dir, c.Name, !c.External)
+	files := newCredentialFiles(c.Dir, c.Name, !c.External && c.Role != wire.RoleMetrics)
 	u, err := files.issue(c.Expires, func(credential wire.Credential) (wire.User, error) {
 		q.Credential = credential
 		added, err := mesh.Call(ctx, nc, wire.OpUserAdd, q)
@@ -115,7 +115,7 @@ func (a *app) showCredentials(action string, u *wire.User, files credentialFiles
 		a.printf("%s user %s with the role %s; expires: %s", action, u.Name, u.Role, credentialExpiry(u))
 		if files.Key != "" {
 			a.printf("NATS: pass --nkey %s, or set NATS_NKEY to that path", files.Key)
-		} else {
+		} else if u.Role != wire.RoleMetrics {
 			a.printf("NATS: configure the server with the output of `waybill user permissions %s`, then log in and pass --mesh-user %[1]s", u.Name)
 		}
 		a.printf("HTTP: send the header \"Authorization: Bearer $(cat %s)\"", files.Token)
@@ -150,6 +150,8 @@ func (*userLsCmd) Run(a *app) error {
 		u, login := &all[i], "external"
 		if hasKey(u) {
 			login = "nkey"
+		} else if u.Role == wire.RoleMetrics {
+			login = "token"
 		}
 		g.row(u.Name, u.Role, orDash(describeRestrictions(u.Restrictions)), login, ago(u.Created), credentialExpiry(u))
 	}

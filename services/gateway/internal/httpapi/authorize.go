@@ -19,12 +19,13 @@ import (
 
 // Roles that operations require.
 const (
-	producer = wire.RoleProducer
-	viewer   = wire.RoleViewer
-	operator = wire.RoleOperator
+	producer    = wire.RoleProducer
+	viewer      = wire.RoleViewer
+	metricsRole = wire.RoleMetrics
+	operator    = wire.RoleOperator
 	// perFunction means that the role depends on the function named in the operation's path.
 	perFunction wire.Role = "per-function"
-	// anyRole means that producers and viewers both have access, and therefore all other roles.
+	// anyRole means that producers and viewers both have access, and therefore all other roles except metrics.
 	anyRole wire.Role = "any"
 )
 
@@ -95,7 +96,7 @@ func authorize(ctx huma.Context) error {
 	case user == nil:
 		return protocol.Errorf(protocol.CodeInternal, "the request reached operation %s without authentication", ctx.Operation().OperationID)
 	case role == anyRole:
-		return nil
+		return access.Rule{Role: producer, Viewers: true}.Check(user)
 	case role == perFunction:
 		return checkCall(user, clientwire.FunctionSpec{Namespace: ctx.Param("namespace"), ID: ctx.Param("function")})
 	default:
@@ -171,11 +172,14 @@ func publisherOf(ctx context.Context) string {
 }
 
 // checkDefineInput returns FORBIDDEN if the input of clientwire.FunctionDefine names a queue that the
-// request's user may not use.
+// request's user may not define.
 func checkDefineInput(ctx context.Context, input []byte) error {
 	var q protocol.DefineRequest
 	if err := mesh.ReadInput(clientwire.FunctionDefine, input, &q); err != nil {
 		return err
 	}
-	return checkName(ctx, access.Queue, q.Queue)
+	if user := callerOf(ctx); user != nil {
+		return access.CheckJobs(user, q.Queue)
+	}
+	return nil
 }

@@ -65,7 +65,7 @@ func NewServer(o Options) *http.Server {
 	o.Leaving = cmp.Or(o.Leaving, new(atomic.Bool))
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
-	mux.Handle("GET /metrics", requireRole(viewer, o.Metrics))
+	mux.Handle("GET /metrics", requireRole(metricsRole, o.Metrics))
 	g := &guard{hosts: o.Hosts, users: o.Users, isConnected: newConnectionCheck(o.Conn), log: o.Logger}
 	addAPI(mux, o, g)
 	addConsole(mux, o, g)

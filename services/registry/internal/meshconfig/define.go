@@ -34,7 +34,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
-	if err := access.CheckName(user, access.Queue, q.Queue); err != nil {
+	if err := access.CheckJobs(user, q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
 	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, change: func(now *State) (config.Document, error) {

@@ -34,7 +34,7 @@ func qualifyObserver(user, id string) (string, error) {
 }
 
 // Restrict copies the user's restrictions to a record from BuildWorker. It returns FORBIDDEN if the
-// worker uses a route, execution, topic or function namespace that they do not permit.
+// worker uses a route, execution, topic, consumer group or function namespace that they do not permit.
 func Restrict(w *wire.Worker, u *wire.User) (err error) {
 	w.Restrictions = u.Restrictions
 	check := func(kind access.Kind, name string) {
@@ -54,12 +54,15 @@ func Restrict(w *wire.Worker, u *wire.User) (err error) {
 			check(access.Execution, sub.Execution)
 		}
 		check(access.Topic, sub.Topic)
+		err = cmp.Or(err, access.CheckGroup(u, sub.Group))
 		if sub.Target != nil {
 			check(access.Namespace, sub.Target.Namespace)
 		}
 	}
 	for _, f := range w.Functions {
-		check(access.Namespace, f.Namespace)
+		if err == nil {
+			err = access.CheckServing(u, f.Namespace)
+		}
 	}
 	return err
 }

@@ -16,6 +16,9 @@ func (q *request) cancel(r *run) error {
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
+		if err := t.checkEarlyCancel(r, q.Sender); err != nil {
+			return err
+		}
 		if err := t.retention.admit(r.id, q.User); err != nil {
 			return err
 		}

@@ -99,7 +99,7 @@ func (e *ending) admit(r *run, user string) error {
 		return nil
 	}
 	if e.Final != nil {
-		if err := t.Routes.check(r, e.Final.Route.Queue); err != nil {
+		if err := cmp.Or(t.checkInput(r, e.Final.Route.Queue), t.Routes.check(r, e.Final.Route.Queue)); err != nil {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
@@ -22,14 +23,63 @@ func (t *Table) CheckOwner(id string, u *wire.User) error {
 }
 
 func (t *Table) checkOwner(r *run, u *wire.User) error {
-	if u == nil || u.Restrictions.IsZero() || access.PermitsRun(u.Restrictions, r.id, t.ownerOf(r, u)) {
+	if u == nil || u.Restrictions.IsZero() {
 		return nil
 	}
-	remedy := "use an id that its restrictions permit and no application has reserved"
-	if applications := u.Restrictions.Applications; len(applications) > 0 {
-		remedy = "use an id of its own, such as one that starts with " + applications[0] + "-"
+	// Anyone can predict the id of a schedule's next execution, and taking it would suppress the tick.
+	isFutureTick := r.State == "" && wire.IsTickID(r.id) && !t.isReserved(r.id)
+	if !isFutureTick && access.PermitsRun(u.Restrictions, r.id, t.ownerOf(r, u)) {
+		return nil
 	}
-	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use execution %q, which belongs to others or is reserved for them: %s", u.Name, r.id, remedy)
+	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use execution %q, which belongs to others or is reserved for them: %s",
+		u.Name, r.id, idRemedy(cmp.Or(u.Restrictions.Applications...), r.id))
+}
+
+func (t *Table) isReserved(id string) bool {
+	_, isReserved := t.Users.Reservation(id)
+	return isReserved
+}
+
+// idRemedy recommends an id to an application whose first choice is taken. application is "" for a client that has none.
+func idRemedy(application, id string) string {
+	switch prefix := application + "-"; {
+	case application == "":
+		return "ids are shared by the whole mesh, so use one with a prefix of its own"
+	case strings.HasPrefix(id, prefix):
+		return "use another id that starts with " + prefix
+	default:
+		return "ids are shared by the whole mesh, so use one with the application's prefix, such as " + prefix + id
+	}
+}
+
+// checkEarlyCancel returns NOT_FOUND unless u may cancel r, which has not started. That blocks the id, so a restricted user
+// may do so only if the id is reserved. checkOwner has ruled out a reservation for others.
+func (t *Table) checkEarlyCancel(r *run, u *wire.User) error {
+	if u == nil || u.Restrictions.IsZero() || t.isReserved(r.id) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeNotFound, "execution %s does not exist, and was not cancelled: only a reserved id can be cancelled before its start, and %s",
+		r.id, idRemedy(cmp.Or(u.Restrictions.Applications...), r.id))
+}
+
+// CheckInput returns CONFLICT if a client other than the execution's own handlers may not add a message to a queue.
+func (t *Table) CheckInput(queueName string) error {
+	id := scope.ExecutionOf(queueName)
+	if id == "" {
+		return nil
+	}
+	return t.checkInput(t.lookup(id), queueName)
+}
+
+// checkInput applies to unrestricted clients too. One that publishes for several applications, such as an outbox relay,
+// cannot know that another application has taken the id, and that application's users could read the message's result.
+func (t *Table) checkInput(r *run, queueName string) error {
+	application := scope.ApplicationOf(queueName)
+	if r.State == "" || application == r.Application || !t.Users.HasRestrictedUsers(r.id, r.Application) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeConflict, "execution %s belongs to another application than route %s, so the message was not stored: %s",
+		r.id, scope.Template(queueName), idRemedy(application, r.id))
 }
 
 // ownerOf returns r's application. If r has not started, it returns the application that r gets if u creates it without

@@ -69,7 +69,7 @@ func (q *request) apply(ctx context.Context) (protocol.ExecutionStatus, error) {
 	}
 	status, err := q.await(ctx)
 	status.IsDuplicate = isDuplicate
-	if q.Close != nil && protocol.CodeOf(err) == protocol.CodeNotFound {
+	if (q.Close != nil || q.Cancel) && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
 		if _, err := statusRequest(q.table, q.Execution).await(ctx); err == nil {
 			return q.await(ctx)

@@ -213,6 +213,8 @@ func (s *start) create(r *run) error {
 		return nil
 	case s.refusal != nil:
 		return s.refusal
+	case r.State != "" && s.request.FirstRoute() != "" && s.applicationOf(r) != r.Application:
+		return protocol.Errorf(protocol.CodeConflict, "execution %s already exists in another application, so the request was not stored: %s", r.id, idRemedy(s.applicationOf(r), r.id))
 	case r.State != "":
 		return protocol.Errorf(protocol.CodeConflict, "execution %s already exists (%s) and was not started by this request, which was not stored: use another execution id", r.id, r.State)
 	case r.uncommitted > 0, t.Ledger.Backlog() > maxStartBacklog:

@@ -116,6 +116,11 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 		return err
 	}
 	if r.Late != nil {
+		if r.Late.Kind == clientwire.LateInput {
+			if err := sh.executions.CheckInput(r.Route.Queue); err != nil {
+				return err
+			}
+		}
 		return sh.late.Admit(r)
 	}
 	var from string
@@ -123,9 +128,10 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 		from = parent.Queue.Name
 		if id := scope.ExecutionOf(from); id != "" && id == scope.ExecutionOf(r.Route.Queue) {
 			sh.joins.SetParent(&r.Message, parent)
+			return sh.executions.CheckOpen(r.Route.Queue, from)
 		}
 	}
-	return sh.executions.CheckOpen(r.Route.Queue, from)
+	return cmp.Or(sh.executions.CheckInput(r.Route.Queue), sh.executions.CheckOpen(r.Route.Queue, from))
 }
 
 func (sh *shard) OnStaged(r *publish.Request) {

@@ -78,6 +78,8 @@ func (unrestrictedUsers) Get(_ context.Context, name string) (*wire.User, error)
 
 func (unrestrictedUsers) Reservation(string) (string, bool) { return "", false }
 
+func (unrestrictedUsers) HasRestrictedUsers(string, string) bool { return false }
+
 // newEnv returns the dependencies of a shard, except for the lease manager.
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)

@@ -90,6 +90,8 @@ type Users interface {
 	Get(ctx context.Context, name string) (*wire.User, error)
 	// Reservation reports whether an execution id is reserved, and for which application if any. It does not block.
 	Reservation(id string) (application string, isReserved bool)
+	// HasRestrictedUsers reports whether a restricted user may use an execution. It does not block.
+	HasRestrictedUsers(id, application string) bool
 }
 
 // Executions holds the shard's executions. *execution.Table implements it.

@@ -88,7 +88,7 @@ func (w *JobWorker) MayRunJobs() bool { return len(w.Functions) > 0 || w.Withdre
 
 // Permits reports whether the worker may receive the jobs of a named queue.
 func (w *JobWorker) Permits(queue string) bool {
-	return access.Permits(w.Restrictions, access.Queue, queue)
+	return access.PermitsJobs(w.Restrictions, queue)
 }
 
 // SameQueues reports whether w and other may receive jobs from the same named queues.
