@@ -5,7 +5,7 @@ services:
   prometheus-user:
     extends: {file: base.yaml, service: add-user}
     profiles: [monitoring]
-    environment: {USER_NAME: prometheus, USER_FLAGS: --role viewer}
+    environment: {USER_NAME: prometheus, USER_FLAGS: --role metrics}
     volumes: ["prometheus-credentials:/credentials"]
 
   prometheus:

@@ -158,6 +158,25 @@ serviceOverrides:
 	})
 }
 
+func TestHelm_ServiceMonitorScrapesGatewaysWithItsOwnToken(t *testing.T) {
+	const name = "ServiceMonitor/waybill"
+	if got := renderChart(t, "", "mode=combined")[name]; got != nil {
+		t.Errorf("by default: got %v, want no ServiceMonitor", got)
+	}
+	for _, mode := range []string{"combined", "separate"} {
+		objects := renderChart(t, "serviceMonitor: {secret: scraper, labels: {release: monitoring}}", "mode="+mode)
+		checkFields(t, objects[name], map[string]string{
+			"metadata.labels.release":                    "monitoring",
+			"spec.endpoints.0.port":                      field(objects, "Service/waybill-http.spec.ports.0.name").(string),
+			"spec.endpoints.0.authorization.credentials": "{name: scraper, key: token}",
+			"spec.endpoints.0.tlsConfig.ca.secret":       "{name: scraper, key: ca.crt}",
+		})
+		if got, want := field(objects[name], "spec.selector.matchLabels"), field(objects, "Service/waybill-http.metadata.labels"); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got the selector %v, want %v", mode, got, want)
+		}
+	}
+}
+
 func TestHelm_RefusesInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image.registry=":                         "image.registry is required",
@@ -171,6 +190,7 @@ func TestHelm_RefusesInvalidValues(t *testing.T) {
 		"services.router.replicas=2":              "services.router requires mode=separate",
 		"nodes.replicas=1,secrets.nodeTLS=other":  "secrets.nodeTLS requires",
 		"nodes.podTemplate.nodeSelector.pool=a":   "nodeSelector",
+		"serviceMonitor.labels.release=a":         "requires serviceMonitor.secret",
 		"users.parser=secret":                     "users",
 
 		"nodes.podTemplate.spec.containers[0].image=a":             "needs a name",

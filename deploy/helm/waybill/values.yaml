@@ -58,6 +58,11 @@ serviceOverrides:
   http: {} # RELEASE-http
   nodes: {} # RELEASE-nodes, which is headless
 
+# With a Secret, the chart creates a ServiceMonitor of the Prometheus Operator, which scrapes each gateway.
+serviceMonitor:
+  secret: "" # an existing Secret with ca.crt, and with the token of a user with the role metrics under the key token
+  labels: {} # by which your Prometheus selects ServiceMonitors
+
 # With a URL, the services use that NATS, and the chart creates no nodes. Requires the mode separate.
 externalNATS:
   url: ""
