@@ -3,7 +3,7 @@
 import { type Delivery, IncompatibleError, type ReceivedDelivery } from "../client/delivery.js";
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
-import { type PublishOptions, rules } from "../client/options.js";
+import { type PublishOptions, type RequestOptions, rules } from "../client/options.js";
 import type { JobQueueOptions, RouteQueueOptions } from "../client/queue-options.js";
 import type { Transaction } from "../client/transaction.js";
 import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
@@ -18,15 +18,18 @@ import {
   messageRules,
   type SignalWaitOptions,
 } from "../wire/message.js";
+import { queuePrefix } from "../wire/names.js";
 import { checkOptions } from "../wire/validate.js";
 import { isReference } from "./blobs.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
 import { bindEnd } from "./ending.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import { checkReadsSignals, packInput, readResult, withResults } from "./payloads.js";
+import { QueueControl, type QueueCounts } from "./queue-control.js";
 import type { JobQueue } from "./queues.js";
 import type { Results } from "./results.js";
 import { Run } from "./run.js";
+import type { CronOptions } from "./schedules.js";
 import type { Schema } from "./schema.js";
 import { setupValue, type WorkerOptions } from "./setup.js";
 import type { Spec } from "./spec.js";
@@ -49,7 +52,7 @@ const lazySignal = {
  * handler that awaits a run of its own stage can deadlock at the limit. Order, `runConcurrency` and `maxFailed` apply to
  * each run.
  */
-export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOptions<S> {
+export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOptions<S>, CronOptions {
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
   /**
@@ -60,7 +63,11 @@ export interface StageOptions<S = unknown> extends RouteQueueOptions, WorkerOpti
 }
 
 /** The options of a job. Its queue options apply only to this job, across all workers. */
-export interface JobOptions<S = unknown> extends JobQueueOptions, WorkerOptions<S>, Pick<StageOptions, "codec"> {
+export interface JobOptions<S = unknown>
+  extends JobQueueOptions,
+    WorkerOptions<S>,
+    CronOptions,
+    Pick<StageOptions, "codec"> {
   /** A queue that this job shares with others, and which has the queue options. By default, the job has its own. */
   queue?: JobQueue | undefined;
   /** The default of the message option `onEnd`, for this program's enqueues and schedules. */
@@ -320,6 +327,11 @@ export class Job<I, R> extends Declaration<I, R> {
     return this.#withoutArgs;
   }
 
+  /** The job's queue, which it may share with other jobs. */
+  get queue(): QueueControl {
+    return new QueueControl(this.spec.host, this.spec.queue);
+  }
+
   override encode(input: I): Uint8Array {
     const data = super.encode(input);
     const payload = this.spec.input.isJson ? data : toJobPayload(data);
@@ -379,6 +391,20 @@ export class Stage<I, R> extends Declaration<I, R> {
    */
   execution(id: string): Run<R> {
     return new Run(this.spec.host, id, this.spec.result);
+  }
+
+  /**
+   * Returns the stage's queue in one run.
+   *
+   * @throws INVALID_NAME
+   */
+  queueIn(execution: string): QueueControl {
+    return new QueueControl(this.spec.host, stageDestination(this.spec, execution).name);
+  }
+
+  /** Resolves with the numbers of the stage's messages in all runs; see `QueueControl.counts`. */
+  counts(options: RequestOptions = {}): Promise<QueueCounts> {
+    return new QueueControl(this.spec.host, queuePrefix + this.spec.queue.name).counts(options);
   }
 
   /** Binds an input to this stage, for `App.start` or the option `final`. It throws as `encode` does. */

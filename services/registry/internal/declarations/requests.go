@@ -135,7 +135,11 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 		if d.Declared != w.Queues[key] {
 			warnings = append(warnings, fmt.Sprintf("%s: this worker's options do not apply until the workers with newer options, such as %q, have stopped", key, d.Worker))
 		}
-		for _, text := range wire.OptionWarnings(w.Queues[key]) {
+		warningsOf := wire.OptionWarnings
+		if wire.IsStage(key) {
+			warningsOf = wire.SharedOptionWarnings
+		}
+		for _, text := range warningsOf(w.Queues[key]) {
 			warnings = append(warnings, key+": "+text)
 		}
 		if now.HasRemoteBrokers() && d.Applied != (protocol.QueueOptions{}) {

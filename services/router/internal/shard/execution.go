@@ -194,7 +194,7 @@ func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(
 // Unload leaves the queue as a new owner of the shard would find it. It keeps one whose state is not all in the ledger.
 func (sh executionShard) Unload(name string) {
 	q := sh.queues.Lookup(name)
-	if q == nil || q.Stored == nil || q.Stored.Live > 0 || !q.IsIdle() || q.HasOptions() || q.IsPaused() || q.Limiter != nil || q.IsRemote() || sh.stores.IsOnRemote(name) {
+	if q == nil || q.Stored == nil || q.Stored.Live > 0 || !q.IsIdle() || q.HasOptions() || q.IsPaused() || q.Limiter.LimitsRate() || q.IsRemote() || sh.stores.IsOnRemote(name) {
 		return
 	}
 	sh.remote.Forget(q)

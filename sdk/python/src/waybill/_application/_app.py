@@ -6,12 +6,14 @@ import weakref
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Unpack, cast, overload
 
-from waybill._application import _setup
+from waybill._application import _schedules, _setup
 from waybill._application._blobs import Blobs
 from waybill._application._codec import Codec, JSONCodec
 from waybill._application._declared import Declared, Middleware
 from waybill._application._job import JobDecorator, JobHandler, JobSetupDecorator
 from waybill._application._queues import JobQueue, Queues
+from waybill._application._schedules import ScheduleOptions
+from waybill._application._serving import AppWorker, Launch, ServeOptions
 from waybill._application._stage import (
     BoundStage,
     StageDecorator,
@@ -21,15 +23,18 @@ from waybill._application._stage import (
     prepare_start,
     untyped_run,
 )
+from waybill._client import _listing
 from waybill._client._client import DEFAULT_URL, SyncClient
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._run import Run, RunOptions
+from waybill._client._execution import ExecutionStatus
+from waybill._client._listing import DeadLetter, DeadLetterFilter, Listing, RunFilter
 from waybill._client._transaction import Executor
 from waybill._wire import _names, _options, _typed
 from waybill._wire._auth import Auth
-from waybill._wire._concurrency import run_inline
+from waybill._wire._concurrency import Mailbox, run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Destination, EndHandler, Job
+from waybill._wire._message import Destination, EndHandler, Job, Message
 from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, StageOptions
 from waybill._wire._queue_options import JobQueueOptions
 
@@ -85,6 +90,7 @@ class App:
         self._middleware: list[Middleware] = []
         self._external: dict[str, Declared[..., Any, Any]] = {}
         self._queues = Queues(name)
+        self._schedules = _schedules.Schedules(self)
         self._connector = Connector(self._settings)
         self.client = SyncClient(self._connector)
         """The application's connection, for executions, topics and anything else. `client.aio` is awaitable."""
@@ -96,9 +102,9 @@ class App:
         Raises INVALID_ARGS for an invalid option, and if another queue or a job with its own queue has this name.
         """
         _options.check_known("a queue", options, JobQueueOptions.__optional_keys__)
-        queue = JobQueue(self._qualify(name, _names.QUEUE), self._queues)
-        self._queues.declare(queue.name, options)
-        return queue
+        queue = self._qualify(name, _names.QUEUE)
+        self._queues.declare(queue, options)
+        return JobQueue(queue, self._connector, self._queues.for_producer(queue), self._queues)
 
     @overload
     def job(
@@ -143,7 +149,7 @@ class App:
         """Declare a function as the job `APP.NAME`. `name` defaults to the function's name.
 
         The job has its own queue `APP.NAME`, with these options. With a `queue` from `App.queue`, it shares that queue
-        and its options instead, and can set only `concurrency`.
+        and its options instead, and can set only `concurrency` and the `CronOptions`.
 
         The arguments travel as one object with their names, so other languages can enqueue the job. A worker whose
         annotations do not match them hands the job back without consuming an attempt, until `incompatible_grace` ends.
@@ -346,6 +352,42 @@ class App:
         """Return the handle of a run, without a request. For a typed result, use `execution` of the final stage."""
         return untyped_run(self, id)
 
+    def schedule(self, name: str, message: Message | BoundStage[Any], **options: Unpack[ScheduleOptions]) -> None:
+        """Declare that the mesh enqueues `job.message(...)`, or starts a run with `stage.bind(...)`, at each tick.
+
+        `name` identifies the schedule across deployments, and `cron` is required. Every worker declares all schedules
+        of its program, also with `--only`. The newest definition among the live workers applies, and a schedule ends
+        once the application has workers and none declares it. The arguments and headers may have 16 KiB in total.
+
+        Raises INVALID_ARGS for an invalid option or a repeated name. An invalid expression fails the worker's start.
+        """
+        self._schedules.add(name, message, options)
+
+    def runs(self, **filters: Unpack[RunFilter]) -> Listing[ExecutionStatus]:
+        """List the application's runs, newest first, without their routes, joins, signals and failures.
+
+        It needs the role `operator`, which may be restricted to the application.
+        """
+        return _listing.runs(self._connector, self.name, filters)
+
+    def dead_letters(self, **filters: Unpack[DeadLetterFilter]) -> Listing[DeadLetter]:
+        """List the dead letters of the application's jobs and stages, oldest first. The role is that of `runs`."""
+        return _listing.dead_letters(self._connector, self.name, filters)
+
+    def serve(self, **options: Unpack[ServeOptions]) -> AppWorker:
+        """Start a worker in this process, and return once it is ready. Stop it before the program ends.
+
+        Handlers run on threads and on an event loop of the worker, as with `waybill-worker --in-process`, so a timeout
+        cannot kill them. The worker installs no signal handler. Start it after any fork.
+
+        Raises the errors of `connect` and of a declaration, and UNAVAILABLE if a set-up hook fails.
+        """
+        return Launch(self, options).start()
+
+    async def serve_async(self, **options: Unpack[ServeOptions]) -> AppWorker:
+        """Like `serve`, but `async def` handlers and set-up hooks run on the caller's event loop."""
+        return await Launch(self, options, Mailbox.current()).start_async()
+
     def use[M: Middleware](self, middleware: M) -> M:
         """Enclose every run of a handler in a context manager, such as one from `contextlib.contextmanager`.
 
@@ -374,6 +416,7 @@ class App:
             raise invalid(f"the {handler._key} is external: set {min(options)} in the program that handles it")
         if has_own_queue:
             self._queues.declare(handler._queue, handler._queue_options)
+        self._schedules.add_own(handler)
         (self._external if is_external else self._handlers)[handler._key] = handler
         return handler
 
@@ -381,7 +424,10 @@ class App:
         """Return the `application` of a worker's registration. It omits the queues that only other workers serve."""
         unserved = [*self._external.values(), *(h for h in self._handlers.values() if isinstance(h, JobHandler))]
         omitted = {handler._queue for handler in unserved} - {handler._queue for handler in served}
-        return {"name": self.name, "queues": self._queues.for_worker(omitted), "concurrency": capacity}
+        schedules = self._schedules.encode()  # their ticks need the queues even if no worker serves those yet
+        omitted -= _schedules.queues_of(schedules) & {handler._queue for handler in self._handlers.values()}
+        declaration = {"name": self.name, "queues": self._queues.for_worker(omitted), "concurrency": capacity}
+        return declaration | {"schedules": schedules} if schedules else declaration
 
     def _settings(self) -> tuple[str, ConnectOptions]:
         if TEST_URLS:

@@ -78,7 +78,20 @@ class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
     """The options of `work`."""
 
 
-class HandlerOptions(JobQueueOptions, total=False):
+class CronOptions(TypedDict, total=False):
+    """Defines when a schedule ticks. None has the same effect as omitting an option."""
+
+    cron: str | None
+    """A cron expression with five fields, such as `30 2 * * mon-fri`, or six of which the first is the second. It may
+    also be `@hourly`, `@daily`, `@weekly`, `@monthly` or `@yearly`. On a job or stage, it declares a schedule with the
+    same name and without arguments; see `App.schedule`."""
+    time_zone: str | None
+    """The IANA name of the zone in which `cron` is evaluated. The default is UTC."""
+    skip_if_pending: bool | None
+    """Skip a tick while the previous job or run is unfinished. For a job, it needs the builtin broker."""
+
+
+class HandlerOptions(JobQueueOptions, CronOptions, total=False):
     """The options of `App.job` and `App.stage`. An omitted queue option has its default."""
 
     concurrency: int
