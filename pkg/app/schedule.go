@@ -70,6 +70,9 @@ func (a *App) addSchedule(s client.Schedule, messages ...*outgoing) {
 		a.catalog.schedules = append(a.catalog.schedules, s)
 		for _, m := range messages {
 			m.target.isScheduled = true
+			if m.onEnd != nil {
+				m.onEnd.isScheduled = true
+			}
 		}
 	})
 }

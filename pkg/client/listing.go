@@ -18,6 +18,8 @@ type ExecutionFilter struct {
 	State protocol.ExecutionState `json:"state,omitempty"`
 	// Prefix selects the executions whose ids start with it.
 	Prefix string `json:"prefix,omitempty"`
+	// Labels selects the executions that have all of them.
+	Labels map[string]string `json:"labels,omitempty"`
 }
 
 // DeadLetterFilter selects dead letters. A dead letter must match every field that is set.
@@ -27,6 +29,8 @@ type DeadLetterFilter struct {
 	Execution string `json:"execution,omitempty"`
 	// Error selects the dead letters whose error contains this text, ignoring case.
 	Error string `json:"error,omitempty"`
+	// Labels selects the dead letters that have all of them.
+	Labels map[string]string `json:"labels,omitempty"`
 	// Since (inclusive) and Until (exclusive) limit the time of the last failure.
 	Since time.Time `json:"since,omitzero"`
 	Until time.Time `json:"until,omitzero"`
@@ -36,7 +40,7 @@ type DeadLetterFilter struct {
 type DeadLetter = protocol.DeadLetter
 
 // Executions iterates over an application's executions, newest first, and requests further pages as needed. Their statuses
-// omit the routes, joins, signals and failures. It needs the role viewer or operator.
+// omit the routes, joins, failures and state values. It needs the role viewer or operator.
 //
 // An error ends the iteration. It is UNAVAILABLE if a shard does not respond, so a listing without an error is complete.
 func (c *Client) Executions(ctx context.Context, application string, filter ExecutionFilter) iter.Seq2[ExecutionStatus, error] {

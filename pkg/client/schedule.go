@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"maps"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -69,6 +70,11 @@ func (s Schedule) encode(ctx context.Context) (clientwire.DeclaredSchedule, erro
 			return d, err
 		}
 		d.Start, d.Payload, d.Headers = q.Input[0].Route, q.Input[0].Data, q.Input[0].Headers
+		if len(q.Labels) > 0 { // an execution takes the labels of its input
+			d.Headers = map[string]string{}
+			maps.Copy(d.Headers, q.Input[0].Headers)
+			d.Headers[protocol.HeaderLabels] = q.Labels.String()
+		}
 		d.Ending, d.DeadlineMs, d.ResumableMs, d.RetentionMs = q.Ending, q.DeadlineMs, q.ResumableMs, q.RetentionMs
 	default:
 		return d, protocol.Errorf(protocol.CodeInvalidArgs, "it needs exactly one message: set Job, or Start with one Input")

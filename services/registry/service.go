@@ -190,7 +190,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
 	s.schedules = &schedules.Store{
-		Bucket: bucket, CheckJob: s.config.CheckJob,
+		Bucket: bucket, Gate: s.gate, CheckJob: s.config.CheckJob,
 		Status:     schedules.ShardPublisher{Conn: nc}.Status,
 		BrokerKind: func(queue string) string { return s.config.Current().BrokerKind(queue) },
 

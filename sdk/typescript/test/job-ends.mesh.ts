@@ -38,6 +38,14 @@ test("jobs report their ends", async (t) => {
     const run = await first.start({}, { labels, onEnd: ended.bind({ text: "run" }) });
     const status = await run.wait({ timeoutMs: 60_000 });
     assert.deepEqual([status.labels, status.stateValue, status.failures[0]?.error], [labels, { step: 1 }, "47 & 11"]);
+    const [runs, letters] = [
+      await Array.fromAsync(app.runs({ labels })),
+      await Array.fromAsync(app.deadLetters({ labels })),
+    ];
+    assert.deepEqual(
+      [runs.map((found) => found.execution), letters.map((letter) => letter.labels)],
+      [[run.id], [labels]],
+    );
     await worker.printed(new RegExp(`end of ${run.id}: undefined failed run`));
   });
 });

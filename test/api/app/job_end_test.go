@@ -90,3 +90,40 @@ func TestStatus_HasLabelsStateAndProgress(t *testing.T) {
 		t.Errorf("got %+v, want the last state and the labels, and no progress", status)
 	}
 }
+
+func TestSchedule_PassesLabelsAndOnEnd(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	labels, ends := app.Labels{"origin": "cron"}, make(chan string, 1)
+	ended, clean, scan := app.NewJob[app.RunEnd](shop, "ended"), app.NewJob[order](shop, "clean"), app.NewStage[order](shop, "scan")
+	ended.Work(func(ctx context.Context, end app.RunEnd) error {
+		select {
+		case ends <- end.Job + " " + app.Delivery(ctx).Labels()["origin"]:
+		case <-ctx.Done():
+		case <-t.Context().Done():
+		}
+		return nil
+	})
+	clean.Work(func(context.Context, order) error { return nil })
+	scan.Work(func(context.Context, order) error { return nil })
+	clean.Schedule(app.Cron{Expression: "* * * * * *"}, order{}, labels, app.OnEnd(ended))
+	scan.Schedule(app.Cron{Expression: "* * * * * *"}, order{}, labels, app.OnEnd(ended))
+	mesh.Serve(shop)
+	for missing := map[string]bool{"shop.clean cron": true, " cron": true}; len(missing) > 0; {
+		select {
+		case end := <-ends:
+			delete(missing, end)
+		case <-ctx.Done():
+			t.Fatalf("got no report %v", missing)
+		}
+	}
+	for origin, want := range map[string]bool{"cron": true, "user": false} {
+		isFound := false
+		for _, err := range shop.Executions(ctx, client.ExecutionFilter{Labels: map[string]string{"origin": origin}}) {
+			isFound = must(true, err)
+		}
+		if isFound != want {
+			t.Errorf("got %t for a run with the origin %s, want %t", isFound, origin, want)
+		}
+	}
+}

@@ -3,12 +3,16 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"maps"
 	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
@@ -29,6 +33,7 @@ type scheduleAddCmd struct {
 	Namespace string   `help:"With --function: namespace of the function. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
 	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
+	Label     []string `sep:"none" help:"Add a label to each message or execution. May be repeated, up to 8 labels of 256 bytes in total." placeholder:"NAME=VALUE"`
 	Replace   bool     `help:"Replace an existing schedule of this name that has a different definition."`
 
 	SkipIfPending bool `help:"Skip a tick while the previous message is ready, delayed or running, or the previous execution has not ended. Needs --start, or a queue on the builtin broker."`
@@ -49,6 +54,9 @@ func (c *scheduleAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	if headers, err = c.withOptionHeaders(headers, &run.Ending); err != nil {
+		return err
+	}
 	q := wire.ScheduleAddRequest{
 		Replace: c.Replace, Actor: actorName(),
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace,
@@ -63,6 +71,21 @@ func (c *scheduleAddCmd) Run(a *app) error {
 		}
 		a.printf("schedule %s %s; next run at %s", s.Name, state, formatTick(s, s.NextRun))
 	})
+}
+
+// withOptionHeaders adds the labels to headers. For a schedule of jobs, it also moves the on_end job there.
+func (c *scheduleAddCmd) withOptionHeaders(headers map[string]string, e *clientwire.Ending) (map[string]string, error) {
+	all := map[string]string{}
+	maps.Copy(all, headers)
+	labels, err := protocol.LabelsOf(c.Label)
+	if len(labels) > 0 {
+		all[protocol.HeaderLabels] = labels.String()
+	}
+	if e.OnEnd != nil && c.Function != "" {
+		text, _ := json.Marshal(e.OnEnd) //nolint:errchkjson // its arguments are valid JSON
+		all[protocol.HeaderOnEnd], e.OnEnd = string(text), nil
+	}
+	return all, err
 }
 
 type scheduleLsCmd struct{ watchFlags }

@@ -426,7 +426,16 @@ export class App {
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue: shared, ...rest } = options;
-    const { setup, concurrency, results, onEnd, cron: _cron, timeZone: _zone, skipIfPending: _skip, ...queueOptions } = rest;
+    const {
+      setup,
+      concurrency,
+      results,
+      onEnd,
+      cron: _cron,
+      timeZone: _zone,
+      skipIfPending: _skip,
+      ...queueOptions
+    } = rest;
     if (queueOptions.onceField && results) {
       throw invalidArgs(`${quote(name)} has both onceField and results: a join cannot have a once key`);
     }

@@ -110,8 +110,7 @@ export function bindEnd(job: { message: (input: never) => Message }, args: unkno
     check({ id: "run", outcome: "succeeded", sequence: 1 });
     return check({ id: "run", outcome: "failed", reason: "quota", cause: "cause", sequence: 1 });
   } catch (cause) {
-    const remedy =
-      "declare it with { schema: RunEnd, codec: jsonCodec }, or use RunEnd.with(schema) and bind()";
+    const remedy = "declare it with { schema: RunEnd, codec: jsonCodec }, or use RunEnd.with(schema) and bind()";
     throw invalidArgs(`the onEnd job cannot receive a RunEnd (${errorText(cause)}): ${remedy}`, { cause });
   }
 }

@@ -3,6 +3,7 @@
 import { decodeStatus, type ExecutionState, type ExecutionStatus } from "../client/execution-status.js";
 import { type RequestOptions, rules } from "../client/options.js";
 import { WaybillError } from "../wire/errors.js";
+import { type Labels, labelsRule } from "../wire/labels.js";
 import * as is from "../wire/validate.js";
 import { QueueControl, requestManagement } from "./queue-control.js";
 import type { Host } from "./spec.js";
@@ -14,6 +15,8 @@ export interface RunFilter extends RequestOptions {
   state?: ExecutionState | undefined;
   /** Selects the runs whose ids start with it. */
   prefix?: string | undefined;
+  /** Selects the runs that have all of them. */
+  labels?: Labels | undefined;
 }
 
 /** Selects dead letters, like {@link RunFilter}. */
@@ -24,6 +27,8 @@ export interface DeadLetterFilter extends RequestOptions {
   execution?: string | undefined;
   /** Selects the dead letters whose error contains this text, ignoring case. */
   error?: string | undefined;
+  /** Selects the dead letters that have all of them. */
+  labels?: Labels | undefined;
   /** The earliest time of the last failure. */
   since?: Date | undefined;
   /** The time before which the last failure has occurred. */
@@ -48,6 +53,7 @@ export interface DeadLetter {
   readonly firstFailure: Date;
   readonly lastFailure: Date;
   readonly headers: Readonly<Record<string, string>>;
+  readonly labels: Labels;
   /** The encoded input, or a reference to its blob. */
   readonly payload: Uint8Array;
   readonly traceId: string | undefined;
@@ -65,6 +71,7 @@ interface WireDeadLetter extends Pick<DeadLetter, "queue" | "reason" | "error" |
   first_failure: string;
   last_failure: string;
   headers?: Record<string, string[]>;
+  labels?: Labels;
   payload?: string;
   trace_id?: string;
   skipped?: boolean;
@@ -78,12 +85,13 @@ interface Page {
 }
 
 // Each filter has the name of its field in the request.
-const runRules: is.Rules<RunFilter> = { ...rules.request, state: is.text, prefix: is.text };
+const runRules: is.Rules<RunFilter> = { ...rules.request, state: is.text, prefix: is.text, labels: labelsRule };
 const deadLetterRules: is.Rules<DeadLetterFilter> = {
   ...rules.request,
   queue: is.rule("a queue of the app, such as job.queue", (v) => v instanceof QueueControl),
   execution: is.text,
   error: is.text,
+  labels: labelsRule,
   since: is.date,
   until: is.date,
 };
@@ -121,9 +129,9 @@ async function* pagesOf(host: Host, verb: string, body: object, what: string, op
 }
 
 function decodeDeadLetter(wire: WireDeadLetter): DeadLetter {
-  const { queue, execution, route, reason, error, stack, attempts, headers = {}, skipped = false } = wire;
+  const { queue, execution, route, reason, error, stack, attempts, headers = {}, labels = {}, skipped = false } = wire;
   return {
-    ...{ queue, execution, route, reason, error, stack, attempts, skipped },
+    ...{ queue, execution, route, reason, error, stack, attempts, labels, skipped },
     messageId: wire.message_id,
     functionId: wire.function,
     publishedAt: new Date(wire.published_at),

@@ -39,6 +39,7 @@ const anyRun = "scheduled";
 interface WireSchedule {
   name: string;
   queue?: string;
+  headers: Record<string, string>;
   on_end?: { queue: string } | undefined;
 }
 
@@ -68,7 +69,8 @@ export class Schedules {
 
   /** Reports whether a schedule sends jobs to a named queue. */
   usesQueue(queue: string): boolean {
-    return this.all.some((schedule) => schedule.queue === queue || schedule.on_end?.queue === queue);
+    const endOf = ({ on_end: ofRun, headers }: WireSchedule) => ofRun ?? JSON.parse(headers["Waybill-On-End"] ?? "{}");
+    return this.all.some((schedule) => schedule.queue === queue || endOf(schedule).queue === queue);
   }
 }
 
@@ -86,10 +88,11 @@ function encodeStart({ message: { spec, data, options } }: BoundStage, ofRun: St
   const { wire, messages } = packEnding(anyRun, endingOf(anyRun, ofRun).ending);
   for (const message of messages) inline(message);
   const { final, on_end: onEnd } = wire;
+  const labels = ofRun.labels ?? options.labels; // a run takes the labels of its input
   return {
     start: spec.fullName,
     payload: inline(packed),
-    headers: withoutTrace(headerRecord(stageDestination(spec, anyRun), options, packed.onceKey)),
+    headers: withoutTrace(headerRecord(stageDestination(spec, anyRun), { ...options, labels }, packed.onceKey)),
     final: final && { ...final, headers: withoutTrace(final.headers) },
     on_end: onEnd && { ...onEnd, headers: withoutTrace(onEnd.headers) },
     deadline_ms: ofRun.deadlineMs,

@@ -156,6 +156,10 @@ func TestParse_RefusesInvalidAndForeignDefinitions(t *testing.T) {
 		start + `"name": "` + strings.Repeat("x", 43) + `"`:                                protocol.CodeInvalidName,
 		`"cron": "61 * * * *"`: protocol.CodeInvalidArgs, `"time_zone": "Mars/Olympus"`: protocol.CodeInvalidArgs, `"queue": ""`: protocol.CodeInvalidArgs,
 		`"headers": {"Waybill-Namespace": "billing"}`: protocol.CodeReservedHeader,
+
+		`"headers": {"Waybill-Labels": "a=1", "Waybill-On-End": "{\"queue\": \"shop.end\", \"function\": \"f\"}"}`: "",
+		`"headers": {"Waybill-On-End": "{\"queue\": \"billing.end\", \"function\": \"f\"}"}`:                       protocol.CodeInvalidArgs,
+		`"headers": {"Waybill-Labels": "a"}`: protocol.CodeInvalidArgs,
 	} {
 		d := shopJob("clean", "@daily", "{}")
 		if err := json.Unmarshal([]byte("{"+change+"}"), &d); err != nil {

@@ -37,7 +37,7 @@ func normalize(s *wire.ScheduleSpec) error { return cmp.Or(checkName(s.Name), no
 func normalizeDefinition(s *wire.ScheduleSpec) error {
 	s.Canonicalize()
 	_, err := parseCalendar(s.Cron, s.TimeZone)
-	return cmp.Or(checkAmbiguity(s.Cron), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkInputHeaders(s)))
+	return cmp.Or(checkAmbiguity(s.Cron), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkInputHeaders(s)), checkJobEnd(s))
 }
 
 // checkInputHeaders validates the headers of a schedule's message. The input of a declared execution can also have a once
@@ -50,6 +50,27 @@ func checkInputHeaders(s *wire.ScheduleSpec) error {
 	others := maps.Clone(s.Headers)
 	delete(others, clientwire.HeaderOnceKey)
 	return cmp.Or(checkHeaders(others), protocol.CheckHeaderValue(clientwire.HeaderOnceKey, key))
+}
+
+// checkJobEnd validates the on_end job of a schedule's jobs, if they have one.
+func checkJobEnd(s *wire.ScheduleSpec) error {
+	job, err := endOfJobs(s)
+	if job == nil {
+		return err
+	}
+	name, isJob := scope.NamedQueue(s.Queue)
+	if !isJob || scope.ApplicationOf(job.Queue) != scope.ApplicationOf(name) || !slices.Contains([]string{"", s.Namespace, protocol.DefaultNamespace}, job.Namespace) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the header %s applies only to a job: name a job of the same application and namespace (--on-end)", protocol.HeaderOnEnd)
+	}
+	return cmp.Or(scope.CheckQueue(job.Queue), normalizeEnding(&clientwire.Ending{OnEnd: job}))
+}
+
+// endOfJobs returns the on_end job in the headers of a schedule, or nil.
+func endOfJobs(s *wire.ScheduleSpec) (job *protocol.EndJob, _ error) {
+	if text, ok := s.Headers[protocol.HeaderOnEnd]; ok {
+		return protocol.ParseOnEnd(text)
+	}
+	return job, nil
 }
 
 // inFlag adds the CLI flag that has caused err to its message. It returns nil if err is nil.
@@ -139,7 +160,7 @@ func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 
 func checkSize(s *wire.ScheduleSpec) error {
 	final, onEnd := cmp.Or(s.Final, &protocol.StageMessage{}), cmp.Or(s.OnEnd, &protocol.EndJob{})
-	size := len(s.Payload) + len(final.Data)
+	size := len(s.Payload) + len(final.Data) + len(onEnd.Args)
 	for _, headers := range []map[string]string{s.Headers, final.Headers, onEnd.Headers} {
 		for name, value := range headers {
 			size += len(name) + len(value)
@@ -163,6 +184,9 @@ func checkHeaders(given map[string]string) error {
 		headers[name] = []string{value}
 	}
 	if err := protocol.CheckHeaders(headers); err != nil {
+		return err
+	}
+	if _, err := protocol.ParseLabels(given[protocol.HeaderLabels]); err != nil {
 		return err
 	}
 	if _, err := wire.ExtractExpiry(headers, meshtime.Now(), time.Time{}); err != nil {

@@ -11,6 +11,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -130,6 +132,7 @@ func update(ctx context.Context, b Bucket, name string, change func(*record) (bo
 // Store serves the requests that add, list and remove schedules. It is safe for concurrent use.
 type Store struct {
 	Bucket Bucket
+	Gate   *format.Gate
 	// CheckJob returns NOT_FOUND if a named queue is not defined, and INVALID_ARGS if it would refuse the data.
 	CheckJob func(ctx context.Context, queue string, data []byte) error
 	// Status is Publisher.Status.
@@ -154,7 +157,7 @@ func (s *Store) Serve(service *mesh.Service) error {
 // add does not check the destination against the sender's restrictions, because only operators may add
 // schedules and they cannot be restricted.
 func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.ScheduleAddReply, err error) {
-	if err := normalize(&q.ScheduleSpec); err != nil {
+	if err := cmp.Or(normalize(&q.ScheduleSpec), s.checkLevel(&q.ScheduleSpec)); err != nil {
 		return reply, err
 	}
 	if q.SkipIfPending && q.Queue != "" && s.BrokerKind(q.Queue) != protocol.BrokerBuiltin {
@@ -186,14 +189,30 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 
 // checkQueue returns an error if the queue of a schedule's message, or of its on_end job, would refuse every tick.
 func (s *Store) checkQueue(ctx context.Context, spec *wire.ScheduleSpec) error {
-	if spec.OnEnd != nil {
-		sample, err := json.Marshal(protocol.RunEnd{ID: spec.Name, Outcome: protocol.ExecutionSucceeded, Sequence: 1})
-		return cmp.Or(err, inFlag("--on-end-queue", s.CheckJob(ctx, spec.OnEnd.Queue, sample)))
+	ofJobs, err := endOfJobs(spec)
+	if job := cmp.Or(spec.OnEnd, ofJobs); job != nil {
+		var args map[string]any
+		_ = json.Unmarshal(job.Args, &args) // a queue can group by an argument, if they are an object
+		fields := map[string]any{"id": spec.Name, "outcome": protocol.ExecutionSucceeded, "sequence": 1}
+		maps.Copy(fields, args)
+		sample, _ := json.Marshal(fields) //nolint:errchkjson // they were decoded from JSON
+		err = inFlag("--on-end-queue", s.CheckJob(ctx, job.Queue, sample))
 	}
 	if name, isNamed := scope.NamedQueue(spec.Queue); isNamed {
-		return s.CheckJob(ctx, name, spec.Payload)
+		return cmp.Or(s.CheckJob(ctx, name, spec.Payload), err)
 	}
-	return nil
+	return err
+}
+
+// checkLevel returns UNSUPPORTED if the format level of the mesh would make it refuse every tick.
+func (s *Store) checkLevel(spec *wire.ScheduleSpec) (err error) {
+	if spec.Headers[protocol.HeaderLabels] != "" {
+		err = s.Gate.Require(format.Labels)
+	}
+	if spec.Headers[protocol.HeaderOnEnd] != "" || spec.OnEnd != nil && len(spec.OnEnd.Args) > 0 {
+		err = s.Gate.Require(format.JobEndings)
+	}
+	return err
 }
 
 // checkRun reports whether an execution exists, and returns EXECUTION_CLOSED if it accepts no messages. id may be empty.

@@ -26,9 +26,9 @@ from waybill._application._stage import (
 from waybill._client import _listing
 from waybill._client._client import DEFAULT_URL, SyncClient
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._client._run import Run, RunOptions
 from waybill._client._execution import ExecutionStatus
 from waybill._client._listing import DeadLetter, DeadLetterFilter, Listing, RunFilter
+from waybill._client._run import Run, RunOptions
 from waybill._client._transaction import Executor
 from waybill._wire import _names, _options, _typed
 from waybill._wire._auth import Auth
@@ -364,7 +364,7 @@ class App:
         self._schedules.add(name, message, options)
 
     def runs(self, **filters: Unpack[RunFilter]) -> Listing[ExecutionStatus]:
-        """List the application's runs, newest first, without their routes, joins, signals and failures.
+        """List the application's runs, newest first, without their routes, joins, failures and state values.
 
         It needs the role `operator`, which may be restricted to the application.
         """

@@ -1,16 +1,17 @@
 """The cron schedules that an application declares. See docs/how-to/schedules.md."""
 
 import base64
+import json
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from waybill._application._declared import Declared, Owner
 from waybill._application._job import JobHandler
 from waybill._application._stage import BoundStage, StageHandler, prepare_start
-from waybill._client._run import EndHandler, RunOptions, _encode_options
-from waybill._wire import _options
+from waybill._client._run import RunOptions, _encode_options
+from waybill._wire import _labels, _options
 from waybill._wire._errors import Duration, WaybillError, invalid
-from waybill._wire._message import Job, Message
+from waybill._wire._message import EndHandler, Job, Message
 from waybill._wire._options import CronOptions
 
 type _Wire = dict[str, Any]
@@ -21,6 +22,7 @@ class ScheduleOptions(CronOptions, total=False):
 
     final: StageHandler[..., Any, Any] | BoundStage[Any] | None
     on_end: EndHandler | None
+    labels: Mapping[str, str] | None
     deadline: Duration | None
     resumable: Duration | None
     retention: Duration | None
@@ -42,7 +44,7 @@ class Schedules:
                 remedy = "pass job.message(...) or stage.bind(...)"
                 raise invalid(f"invalid message of type {type(message).__name__} for the schedule {name!r}: {remedy}")
             if option := min((key for key, value in of_run.items() if value is not None), default=""):
-                raise invalid(f"the schedule {name!r} enqueues a job: omit {option}, which applies only to a run")
+                raise invalid(f"the schedule {name!r} enqueues a job: omit {option}, or pass it to the job's using")
         self._add(name, options, lambda: self._encode_message(message, of_run))
 
     def add_own(self, handler: Declared[..., Any, Any]) -> None:
@@ -88,9 +90,12 @@ class Schedules:
         start: _Wire = _encode_options(options)
         start |= prepare_start(self._app, [message], of_run.get("final"), options)._encode({})
         (first,) = start.pop("input")
+        if labels := start.pop("labels", None):  # a run takes the labels of its input
+            first["headers"] = {**first["headers"], _labels.HEADER: _labels.encode(labels)}
         return {**start, "start": first["route"], "payload": first["data"], "headers": first["headers"]}
 
 
 def queues_of(schedules: list[_Wire]) -> set[str]:
     """Return the named queues to which encoded schedules send jobs."""
-    return {job["queue"] for schedule in schedules for job in (schedule, schedule.get("on_end", {})) if "queue" in job}
+    ends = [each.get("on_end") or json.loads(each["headers"].get("Waybill-On-End", "{}")) for each in schedules]
+    return {job["queue"] for job in (*schedules, *ends) if "queue" in job}

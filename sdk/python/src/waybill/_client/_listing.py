@@ -10,7 +10,7 @@ from waybill._client import _execution
 from waybill._client._control import QueueControl, request
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._execution import ExecutionState, ExecutionStatus
-from waybill._wire import _options
+from waybill._wire import _labels, _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
 
@@ -23,6 +23,8 @@ class RunFilter(TypedDict, total=False):
     state: ExecutionState | None
     prefix: str | None
     """Selects the runs whose ids start with it."""
+    labels: Mapping[str, str] | None
+    """Selects the runs that have all of them."""
 
 
 class DeadLetterFilter(TypedDict, total=False):
@@ -34,6 +36,8 @@ class DeadLetterFilter(TypedDict, total=False):
     """The id of a run."""
     error: str | None
     """Selects the dead letters whose error contains this text, ignoring case."""
+    labels: Mapping[str, str] | None
+    """Selects the dead letters that have all of them."""
     since: datetime | None
     """The earliest time of the last failure, with a time zone."""
     until: datetime | None
@@ -60,6 +64,7 @@ class DeadLetter:
     first_failure: datetime
     last_failure: datetime
     headers: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     payload: bytes = b""
     """The encoded arguments, or a reference to their blob."""
     trace_id: str = ""
@@ -107,6 +112,10 @@ def _queue(option: str, value: object) -> str:
     return value._full_name
 
 
+def _label_filter(_option: str, value: object) -> dict[str, str]:
+    return _labels.check(value)
+
+
 def _time(option: str, value: object) -> str:
     if not isinstance(value, datetime) or value.utcoffset() is None:
         raise invalid(f"invalid {option} {value!r:.80}: pass a datetime with a time zone")
@@ -116,11 +125,12 @@ def _time(option: str, value: object) -> str:
 type _Encoders = Mapping[str, Callable[[str, object], object]]
 """Validates each filter and returns its wire form. A filter has the name of its field in the request."""
 
-_RUN_FILTERS: _Encoders = {"state": _options.text, "prefix": _options.text}
+_RUN_FILTERS: _Encoders = {"state": _options.text, "prefix": _options.text, "labels": _label_filter}
 _DEAD_LETTER_FILTERS: _Encoders = {
     "queue": _queue,
     "execution": _options.text,
     "error": _options.text,
+    "labels": _label_filter,
     "since": _time,
     "until": _time,
 }
