@@ -1,5 +1,6 @@
 """The web server. It has no database, because the mesh finds the chats and holds their states."""
 
+import itertools
 import uuid
 
 import agent
@@ -21,7 +22,8 @@ BAD_INPUT = (
 
 @app.get("/<tenant>/chats")
 def index(tenant: str) -> str:
-    return render_template("index.html", tenant=tenant, chats=agent.app.runs(labels={"tenant": tenant}, limit=50))
+    newest = itertools.islice(agent.app.runs(labels={"tenant": tenant}), 50)
+    return render_template("index.html", tenant=tenant, chats=list(newest))
 
 
 @app.post("/<tenant>/chats")

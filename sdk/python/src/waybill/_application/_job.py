@@ -115,7 +115,9 @@ class JobHandler[**P, C, R](Declared[P, C, R]):
         if name := self._types().end_parameter:
             return {name: decode_end(data)}
         if (bound := self._types().bound_end) and (report := _parse_report(data)):
-            arguments = _codec.from_job_payload(json.dumps(report["args"]).encode()) if "args" in report else None
+            arguments = json.dumps(report["args"]).encode() if "args" in report else b""
+            if not self._app._has_default_codec:
+                arguments = _codec.from_job_payload(arguments)
             codec = self._app._codec
             return {**codec.decode(arguments or codec.encode({}, Any), bound[2]), bound[0]: decode_end(data)}
         if data in (b"", b"null"):  # the mesh stores null for a schedule without data

@@ -118,7 +118,7 @@ class PublishOptions(TypedDict, total=False):
     labels of the run. At most 8, of 256 bytes in total."""
     on_end: EndHandler | None
     """For a job: another job of its application, which is stored when this one succeeds, becomes a dead letter, expires
-    or is cancelled. It takes a `RunEnd`, and up to 4 KiB of arguments from its `bind`."""
+    or is cancelled. It takes a `RunEnd`, and the arguments of its `bind`, up to 4 KiB with its names."""
 
 
 _MAX_SIGNAL_NAMES = 16
