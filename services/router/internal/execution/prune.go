@@ -12,6 +12,9 @@ import (
 func Prune(ctx context.Context, t *Table, applications wire.Applications, before int64) (n int64, _ error) {
 	err := shardhost.Scan(ctx, t.exec, t.retention.of(applications), func(s *summary) bool {
 		if s.share != nil && s.ended < before {
+			r := t.lookup(s.execution())
+			r.RetentionMs = 1 // so that the shard's next owner evicts it too
+			t.put(r)
 			t.retention.deletePayloads(s)
 			n++
 		}

@@ -126,13 +126,16 @@ func (rt *retention) expire(s *summary) {
 	t, id := rt.table, s.execution()
 	// A released execution has nothing in its record that isClean needs, and decoding that is slow.
 	r := cmp.Or(t.active[id], &run{id: id, Application: s.key.group.application})
-	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.remains.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id) {
+	switch {
+	case t.Ledger.DeleteRecords(id, retainedRecords...):
+		rt.evicted.Add(expiry{t.Clock.Now + int64(minCheckInterval), s.key})
+	case !t.remains.isClean(r) || r.isQuerying || t.EndJobs.IsHolding(id): // the cleanup may send requests
 		rt.evicted.Add(expiry{t.Clock.Now + int64(MinRetention), s.key})
 		t.checks.touch(t.activate(t.lookup(id)))
-		return
+	default:
+		rt.remove(s)
+		t.cleaner.forget(r)
 	}
-	rt.remove(s)
-	t.cleaner.forget(r)
 }
 
 // describe sets the fields of r's status that depend on its retention.

@@ -43,6 +43,11 @@ func (r *run) keptSince() int64 { return max(r.Ended, r.Expired) }
 // keptUntil returns when the retention of r, which has a summary, ends, in Unix milliseconds.
 func (r *run) keptUntil() int64 { return r.keptSince() + r.retention().Milliseconds() }
 
+// hasPurged reports whether r, which has a summary, has sent or will send requests that delete messages.
+func (r *run) hasPurged() bool {
+	return r.State == protocol.ExecutionCancelled || r.ItemCounts[""][1] > 0
+}
+
 // summaries indexes the summaries in the ledger. An execution counts toward its user's share until it moves to the history or
 // is evicted. It is evicted when its retention has passed, when it is pruned, or when the share is full and the mesh has no
 // history. It then loses its input, result and skipped dead letters, and its id as soon as MinRetention allows. A full share
@@ -98,7 +103,7 @@ type summary struct {
 	skipUsage  wire.Usage // the part of usage that the skipped dead letters take
 	keepsSkips bool       // it is in share.withSkips
 	hasSkips   bool       // the DLQ shard may still hold the dead letters of skipped items
-	hasPurged  bool       // it has sent or will send requests that delete messages
+	hasPurged  bool       // see run.hasPurged
 }
 
 func (s *summary) execution() string {
@@ -157,6 +162,9 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 	}
 	key, sh := summaryKey{ss.byApplication[r.Application], packed.IDOf(r.id)}, ss.shares[r.User]
 	s := summary{key: key, started: r.Started, usage: usage, freeableAt: now.Now + int64(MinRetention), share: sh}
+	if r.State == protocol.ExecutionSucceeded && !r.hasPurged() { // a previous owner's wait counts
+		s.freeableAt -= max(0, now.Wall-r.Ended*int64(time.Millisecond))
+	}
 	ss.added++
 	position := r.keptSince()*int64(time.Millisecond) + ss.added%int64(time.Millisecond)
 	sh.order.Set(key, position)
@@ -175,7 +183,7 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 	if s == nil {
 		return
 	}
-	s.ended, s.hasPurged = r.keptSince(), r.State == protocol.ExecutionCancelled || r.ItemCounts[""][1] > 0
+	s.ended, s.hasPurged = r.keptSince(), r.hasPurged()
 	if s.state = unique.Make(r.State); s.share != nil {
 		age := now.Wall - r.keptSince()*int64(time.Millisecond)
 		ss.evictions.Set(s.key, now.Now+int64(r.retention())-age)

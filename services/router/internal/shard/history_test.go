@@ -49,8 +49,8 @@ func signalOf(value string) wire.ExecutionRequest {
 	return wire.ExecutionRequest{Execution: runID, Signal: &clientwire.ExecutionSignalRequest{Name: "go", Value: []byte(value)}, RequestID: nats.NewInbox()}
 }
 
-// archiveRun runs the test's execution with a signal and the result "paid", and waits until it is in the history.
-func (f *fixture) archiveRun() protocol.ExecutionStatus {
+// finishRun runs the test's execution with a signal and the result "paid".
+func (f *fixture) finishRun() protocol.ExecutionStatus {
 	f.t.Helper()
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{}), protocol.ExecutionRunning)
 	f.wantState(signalOf("1"), protocol.ExecutionRunning)
@@ -59,6 +59,13 @@ func (f *fixture) archiveRun() protocol.ExecutionStatus {
 	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: []byte("paid")})
 	status := f.wantState(awaitEnd, protocol.ExecutionSucceeded)
 	f.SyncConsumers(w, "", nil)
+	return status
+}
+
+// archiveRun calls finishRun, and waits until the execution is in the history.
+func (f *fixture) archiveRun() protocol.ExecutionStatus {
+	f.t.Helper()
+	status := f.finishRun()
 	f.awaitHistory(1)
 	f.awaitRecords(0)
 	return status
@@ -155,6 +162,38 @@ func TestPrune_DeletesResultAtOnceButKeepsID(t *testing.T) {
 			f.wantState(getStatus, "")
 		})
 	}
+}
+
+func TestPrune_FreesIDOfOldRunInTheLedger(t *testing.T) {
+	t.Parallel()
+	for name, restarts := range map[string]bool{"same owner": false, "next owner": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newHistoryFixture(t)
+			f.configure = func(env *Env) { env.SummaryBytes = 1 << 20 }
+			f.reopen()
+			f.finishRun()
+			got, err := f.Prune(meshtest.Context(t), wire.PruneRequest{})
+			f.must(err)
+			shardtest.Equal(t, "pruned", got, wire.PruneReply{Executions: 1})
+			if restarts {
+				f.reopen()
+			}
+			f.wantState(getStatus, protocol.ExecutionSucceeded)
+			f.tickAfter(execution.MinRetention)
+			f.wantState(getStatus, "")
+		})
+	}
+}
+
+func TestRetention_FreesIDOnceTheResultIsDeleted(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	f.finishRun()
+	f.tickAfter(24 * time.Hour)
+	f.awaitRecords(0)
+	f.tickAfter(24*time.Hour + time.Second)
+	f.wantState(getStatus, "")
 }
 
 func TestList_MergesActiveAndArchivedExecutions(t *testing.T) {
