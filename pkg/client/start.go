@@ -58,7 +58,7 @@ func (s *Start) encode(ctx context.Context, execution string) (*clientwire.Execu
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline %v, retention %v or resumable time %v: none may be negative", s.Deadline, s.Retention, s.Resumable)
 	}
 	ending, err := Ending{Final: s.Final, OnEnd: s.OnEnd}.encode(ctx, execution)
-	if err = cmp.Or(err, protocol.Labels(s.Labels).Check()); err != nil {
+	if err := cmp.Or(err, protocol.Labels(s.Labels).Check()); err != nil {
 		return nil, err
 	}
 	q := &clientwire.ExecutionStartRequest{

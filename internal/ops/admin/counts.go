@@ -43,7 +43,7 @@ func CountQueue(ctx context.Context, nc *nats.Conn, name string) (counts clientw
 	}
 	if isInAll || execution != "" { // first, so that a message that is released meanwhile is counted in its queue
 		held, missing, err := HeldMessages(ctx, nc, wire.HeldRequest{Execution: execution})
-		if err = cmp.Or(err, missing.Err()); err != nil {
+		if err := cmp.Or(err, missing.Err()); err != nil {
 			return counts, err
 		}
 		counts.Held = held[scope.Template(name)]

@@ -56,7 +56,8 @@ func (c *Catalog) update(metadata iter.Seq2[string, []byte], log *slog.Logger) (
 	for i := range added {
 		b := newBatch(&added[i])
 		b.sum = sums[i]
-		if c.add(b, added[i].table); b.number == 0 {
+		c.add(b, added[i].table)
+		if b.number == 0 {
 			tombstones = append(tombstones, b)
 		}
 	}

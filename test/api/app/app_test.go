@@ -130,7 +130,8 @@ func TestApp_ProducerNeedsNoWorker(t *testing.T) {
 	send.Work(maxRetries)
 	mesh.Serve(shop)
 	wantResult(t, send.Handle(first.ID), 4)
-	wantText(t, <-notified, "{run failed failed_items")
+	end := <-notified
+	wantText(t, []any{end.ID, end.Outcome, end.Reason}, "[run failed failed_items]")
 	_, err = must(shop.Client(ctx)).Call(ctx, "shop", "shop.send", nil)
 	wantText(t, err, "UNSUPPORTED", "shop.send is a job")
 }

@@ -167,7 +167,8 @@ func TestExecutions_ListsOwnRunsOfAllShardsNewestFirst(t *testing.T) {
 		got = append(got, run.Execution)
 	}
 	isNewestFirst := slices.IsSortedFunc(runs, func(a, b client.ExecutionStatus) int { return b.StartedAt.Compare(a.StartedAt) })
-	if slices.Sort(got); !isNewestFirst || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+	slices.Sort(got)
+	if !isNewestFirst || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 		t.Errorf("got %d runs (newest first: %t), want the %d of shop, newest first", len(got), isNewestFirst, len(want))
 	}
 	if cancelled := collect(shop.Executions(ctx, client.ExecutionFilter{State: protocol.ExecutionCancelled})); len(cancelled) != 1 || cancelled[0].Execution != want[0] {

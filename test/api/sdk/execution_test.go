@@ -109,7 +109,7 @@ func TestCloseExecution_RepeatsEndingAfterOutage(t *testing.T) {
 		{Final: &client.Message{To: client.Queue("run2", "r")}}: protocol.CodeInvalidArgs,
 		{Final: &client.Message{To: job}}:                       protocol.CodeInvalidArgs,
 		{OnEnd: &client.Message{To: client.Queue("run", "r")}}:  protocol.CodeInvalidArgs,
-		{OnEnd: &client.Message{To: job, Data: []byte("1")}}:    protocol.CodeInvalidArgs,
+		{OnEnd: &client.Message{To: job, Data: []byte("{")}}:    protocol.CodeInvalidArgs,
 		{OnEnd: &client.Message{To: job, JobReceipt: "r"}}:      protocol.CodeUnsupported,
 	} {
 		wantCode(t, second(c.CloseExecutionWith(t.Context(), "run", invalid)), want)

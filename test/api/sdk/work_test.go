@@ -85,7 +85,8 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	}
 	want := []string{
 		"After", "Emit", "EmitOn", "EmittedBytes", "ExpiresAt", "FollowUps", "HasResults", "Header", "Headers", "JoinRoute", "KeepsResult",
-		"LogFields", "Progress", "Publish", "ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Signal", "Skipped",
+		"Labels", "LogFields", "Progress", "Publish", "ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "SetState",
+		"Signal", "Skipped", "State",
 	}
 	if !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)

@@ -145,9 +145,13 @@ func (s *shop) longestRead(change func()) time.Duration {
 	var readers errgroup.Group
 	var isDone atomic.Bool
 	longest := make([]time.Duration, probes)
+	stagger := time.NewTicker(probeInterval / probes)
+	defer stagger.Stop()
 	for i := range probes {
 		readers.Go(func() error {
-			for isLast := false; !isLast; time.Sleep(probeInterval) {
+			ticker := time.NewTicker(probeInterval)
+			defer ticker.Stop()
+			for isLast := false; !isLast; <-ticker.C {
 				isLast = isDone.Load()
 				began := time.Now()
 				if err := s.checkResult(i); err != nil {
@@ -157,7 +161,7 @@ func (s *shop) longestRead(change func()) time.Duration {
 			}
 			return nil
 		})
-		time.Sleep(probeInterval / probes)
+		<-stagger.C
 	}
 	change()
 	isDone.Store(true)

@@ -53,7 +53,9 @@ func (j *jobEnds) expect(want protocol.RunEnd, notes ...string) {
 		var got struct {
 			protocol.RunEnd
 
-			Args struct{ Note string } `json:"args"`
+			Args struct {
+				Note string `json:"note"`
+			} `json:"args"`
 		}
 		d := j.reports.next()
 		equal(j.suite, "error of decoding", json.Unmarshal(d.Data, &got), nil)

@@ -58,10 +58,13 @@ func (s *suite) routeRateBurstAndChange() {
 	s.settled(scope.ScopedName(other, spec.Route), 0)
 }
 
-// publishInRuns publishes one message of a group, whose name is also the payload, in each of n executions.
-func (s *suite) publishInRuns(n int, route, group string) {
+// runsPerGroup is the number of executions in which publishInRuns publishes.
+const runsPerGroup = 4
+
+// publishInRuns publishes one message of a group, whose name is also the payload, in each of several executions.
+func (s *suite) publishInRuns(route, group string) {
 	s.Helper()
-	for i := range n {
+	for i := range runsPerGroup {
 		s.publishTo(s.execution+strconv.Itoa(i), route, []byte(group), protocol.HeaderGroup, group)
 	}
 }
@@ -71,7 +74,7 @@ func (s *suite) startTenantAtLimit() (*worker, clientwire.SubscriptionSpec) {
 	spec := s.inAllExecutions()
 	spec.GroupRateLimit, spec.Concurrency = "1/24h", new(10)
 	w := s.worker(spec)
-	s.publishInRuns(4, spec.Route, "a")
+	s.publishInRuns(spec.Route, "a")
 	w.expectInOrder("a")
 	return w, spec
 }

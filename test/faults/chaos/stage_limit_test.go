@@ -63,7 +63,8 @@ func (ts *tenants) deploy() (stop func()) {
 func (ts *tenants) answer(ctx context.Context, t turn) error {
 	ts.mu.Lock()
 	ts.turns[t.Run]++
-	if ts.running[t.Tenant]++; ts.running[t.Tenant] > tenantLimit {
+	ts.running[t.Tenant]++
+	if ts.running[t.Tenant] > tenantLimit {
 		ts.t.Errorf("tenant %s: got %d handlers, want at most %d", t.Tenant, ts.running[t.Tenant], tenantLimit)
 	}
 	ts.mu.Unlock()

@@ -48,7 +48,8 @@ func TestApplication_ManagesItselfWithRestrictedUsers(t *testing.T) {
 
 	shop, listed := newApp("shop", operator), 0
 	for run, err := range shop.Executions(ctx, client.ExecutionFilter{Prefix: end.ID}) {
-		if listed++; err != nil || run.State != protocol.ExecutionSucceeded || run.User != "shop-worker" || run.Execution[:11] != "shop-fetch-" {
+		listed++
+		if err != nil || run.State != protocol.ExecutionSucceeded || run.User != "shop-worker" || run.Execution[:11] != "shop-fetch-" {
 			t.Errorf("got %+v and %v, want a run shop-fetch-TIME of shop-worker that has succeeded", run, err)
 		}
 	}

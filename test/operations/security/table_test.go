@@ -84,6 +84,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.pause", "wb.v1.router.shard.*.resume", "wb.v1.router.shard.*.peek", "wb.v1.router.shard.*.running", "wb.v1.router.shard.*.purge", "wb.v1.router.shard.*.cancel",
 		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue", "wb.v1.router.shard.*.expire-subscriber",
 		"wb.v1.router.shard.*.await-definitions", "wb.v1.router.shard.*.permits",
+		"wb.v1.router.shard.*.concurrency-report", "wb.v1.router.shard.*.concurrency-grant",
 		"wb.v1.router.shard.*.set-options", "wb.v1.router.shard.*.status", "wb.v1.retry.shard.*.find", "wb.v1.dlq.shard.*.find",
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply", "wb.v1.router.shard.*.dlq-fifo-queues",
 		"wb.v1.router.shard.*.delayed-count", "wb.v1.router.shard.*.delayed-purge",

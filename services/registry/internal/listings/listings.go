@@ -36,7 +36,7 @@ func (m Merger) listExecutions(ctx context.Context, q wire.ExecutionsRequest) (c
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	page, err := admin.Executions(ctx, m.Conn, q)
-	if err = cmp.Or(err, page.Missing.Err()); err != nil {
+	if err := cmp.Or(err, page.Missing.Err()); err != nil {
 		return clientwire.ExecutionList{}, err
 	}
 	list := clientwire.ExecutionList{Executions: shardhost.TrimToPage(page.Executions), Next: page.Next}

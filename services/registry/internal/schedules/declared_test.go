@@ -92,7 +92,7 @@ func TestDeclared_ChangeDuringPublishRepeatsNoTick(t *testing.T) {
 }
 
 func TestDeclared_EndedScheduleKeepsPositionForAnHour(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fixture) {
+	inBubble(t, func(_ *testing.T, f *fixture) {
 		f.startRunner()
 		hourly := shopJob("clean", "@hourly", "{}")
 		f.declare(hourly)

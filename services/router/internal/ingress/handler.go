@@ -190,7 +190,8 @@ func (h *handler) submit(t *target, shard Shard, p *request, sender *wire.User) 
 	if p.onEnd != nil { // after startSpan, because it continues the job's trace
 		err = h.attachEndJob(p, sender)
 	}
-	if p.computeSize(); err == nil {
+	p.computeSize()
+	if err == nil {
 		err = shard.Submit(&p.Request)
 	}
 	if err != nil {

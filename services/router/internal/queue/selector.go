@@ -44,7 +44,8 @@ func (sel *Selector) deliver(e *broker.Entry, c *Consumer, m *broker.Message) {
 func (sel *Selector) DeliverNext(q *Queue) bool {
 	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency, or a group's.
 	isOpen := q.firstGate(true) == GateOpen && (!q.Policy.LimitsConcurrency() || !q.IsRecovering())
-	if q.Limiter.noteDispatch(isOpen); !isOpen {
+	q.Limiter.noteDispatch(isOpen)
+	if !isOpen {
 		return false
 	}
 	if q.reorders() && !q.prefetchesExtra && !q.IsFIFO() {

@@ -104,7 +104,8 @@ func TestIssuer_WaitsForEveryShardAfterFailover(t *testing.T) {
 	}
 	m.advance(second + 100*millisecond)
 	m.wantBetween("deliveries beside the inherited handler", waiting.starts, 1, 1)
-	if m.advance(10 * second); waiting.queue.member.IsIssuerUnavailable() {
+	m.advance(10 * second)
+	if waiting.queue.member.IsIssuerUnavailable() {
 		t.Error("got a stall at the limit, want none")
 	}
 }

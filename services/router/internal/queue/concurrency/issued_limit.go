@@ -96,10 +96,12 @@ func (l *issuedLimit) update(c *claim, held, need int) {
 	if held > 0 || need > 0 {
 		return
 	}
-	if delete(a.claims, p.group); len(a.claims) == 0 {
+	delete(a.claims, p.group)
+	if len(a.claims) == 0 {
 		a.claims = nil // a map keeps its largest size
 	}
-	if p.claims--; p.claims == 0 {
+	p.claims--
+	if p.claims == 0 {
 		delete(l.pools, p.group)
 	}
 	if len(l.pools) == 0 {

@@ -55,7 +55,8 @@ func (is *Issuer) Handle(r *Report) {
 	case a.holder.isAfter(r.Holder):
 	case isCurrent && a.received == 0 && r.IsFirst, isCurrent && r.Holder == a.holder && a.received > 0 && r.Number == a.received+1:
 		a.holder, a.received, a.limit, a.needsReply = r.Holder, r.Number, r.Limit, true
-		if l.apply(a, r); a.isSynced {
+		l.apply(a, r)
+		if a.isSynced {
 			a.dueAt = now + peerTimeout
 		}
 	case r.Holder != a.holder, isCurrent && r.Number > a.received: // a new holder, or a gap

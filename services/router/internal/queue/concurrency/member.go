@@ -77,7 +77,8 @@ func (m *Member) Admit(group uint64) bool {
 	// The demand doubles with each round trip, so one queue soon gets as many permits as its workers can use.
 	p.weight = max(1, min(m.queue.Backlog(group), p.running+1))
 	p.element, ln.wanted = ln.waiting.PushBack(p), ln.wanted+p.weight
-	if ln.offerTurns(p); p.hasTurn {
+	ln.offerTurns(p)
+	if p.hasTurn {
 		return true
 	}
 	if p.askedIn = ln.reportedIn; ln.reportedNeed < l.limit { // otherwise the shard has already demanded all permits
@@ -204,7 +205,8 @@ func (m *Member) Leave() {
 		}
 	}
 	m.places, m.hasLeft = nil, true
-	if m.limit.members--; m.limit.members == 0 {
+	m.limit.members--
+	if m.limit.members == 0 {
 		m.limit.activate()
 	}
 }
@@ -243,7 +245,8 @@ func (p *place) endTurn() {
 
 func (p *place) deleteIfIdle() {
 	if m := p.member; p.running == 0 && !p.hasTurn && p.element == nil {
-		if delete(m.places, p.line.group); len(m.places) == 0 {
+		delete(m.places, p.line.group)
+		if len(m.places) == 0 {
 			m.places = nil // a map keeps its largest size
 		}
 	}

@@ -120,9 +120,9 @@ func (m *mesh) transmit(deliver func()) {
 	if isFaulty() {
 		m.after(m.random.Int64N(8*second), deliver)
 	}
-	switch {
-	case isFaulty():
-	case isFaulty():
+	switch isLost, isLate := isFaulty(), isFaulty(); {
+	case isLost:
+	case isLate:
 		m.after(m.random.Int64N(1<<m.random.IntN(33))+m.latency, deliver)
 	default:
 		m.after(m.latency, deliver)
