@@ -18,22 +18,20 @@ import (
 // the detection of a lost worker, after which it is unknown whether the message has started.
 const expiryMargin = int64(time.Minute)
 
-// allowsPrefetch reports whether the messages of q may wait in a worker. Waiting deliveries could start in a burst that
-// exceeds a rate limit, and no message of a higher priority could pass them.
+// allowsPrefetch reports whether the messages of q may wait in a worker. They count as running from their dispatch.
 func (q *Queue) allowsPrefetch() bool {
-	return !q.Limiter.LimitsRate() && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
+	return q.Limiter.prefetchLimit() > 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
 }
 
-// maxDepth returns the largest depth at which e may be delivered. A message with a unique key stays in the shard, where
-// it can still be replaced.
+// maxDepth returns the largest depth at which e may be delivered.
 func (q *Queue) maxDepth(e *broker.Entry) int {
-	if e.Unique || IsSuspect(e) || !q.allowsPrefetch() {
+	if IsSuspect(e) || !q.allowsPrefetch() {
 		return 0
 	}
 	if at := q.ExpiryOf(e); at != 0 && at < q.table.Clock.Wall+expiryMargin {
 		return 0
 	}
-	return allowance.ForSize(e.Size)
+	return min(allowance.ForSize(e.Size), max(0, q.Limiter.prefetchLimit()-q.InFlight()))
 }
 
 // ExpiryOf returns the result of Expirer.Expiry, or 0 if q was removed.
@@ -166,13 +164,12 @@ func (c *Consumer) Occupy(e *broker.Entry) (isPrefetched bool) {
 	if c.window != nil {
 		c.window.bytes += int64(e.Size) + deliveryOverhead
 	}
-	if c.shared != nil {
-		return c.claim.occupy() > 0
+	exceedsSlots := c.claim != nil && c.claim.occupy() > 0
+	exceedsOwn := c.shared == nil && c.Concurrency > 0 && c.InFlight > c.Concurrency
+	if exceedsSlots || exceedsOwn {
+		c.Source.Limiter.notePrefetch()
 	}
-	if c.claim != nil {
-		c.claim.occupy()
-	}
-	return c.Concurrency > 0 && c.InFlight > c.Concurrency
+	return exceedsOwn || exceedsSlots && c.shared != nil
 }
 
 // Release reverses Occupy, and schedules the queues that wait for the user's window. Unless sample is nil, it also

@@ -99,12 +99,12 @@ func (gl *groupLimiter) addRunning(e *broker.Entry, n int32) {
 	}
 }
 
-// charge counts a delivery of e toward the rate limit of its group.
-func (gl *groupLimiter) charge(e *broker.Entry) {
+// charge counts a delivery of e toward the rate limit of its group. See pace.Pace.Reserve for reservedAt.
+func (gl *groupLimiter) charge(e *broker.Entry, reservedAt int64) {
 	gl.permits.Spend(gl.owner.GroupID(e))
 	if gl.pace.Interval > 0 {
 		g, now := gl.usage(gl.owner.GroupID(e)), gl.owner.table.Clock.Now
-		g.paidUntil, g.chargedAt = gl.pace.Charge(g.paidUntil, now), now
+		g.paidUntil, g.chargedAt = gl.pace.Charge(gl.pace.Reserve(g.paidUntil, reservedAt), now), now
 		gl.update(g)
 	}
 }

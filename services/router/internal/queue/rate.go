@@ -1,12 +1,18 @@
 package queue
 
 import (
+	"math"
+	"time"
+
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
+
+// longestPrefetchWait is far longer than a worker lets a delivery wait.
+const longestPrefetchWait = int64(time.Second)
 
 // Limiter enforces the rate limits, group limits and shared concurrency limits of one queue. A queue without them has a nil
 // Limiter, on which the exported methods may be called. All times are clock.Clock values.
@@ -19,6 +25,8 @@ type Limiter struct {
 	groups    groupLimiter
 	handlers  sharedConcurrency
 	shared    wire.SharedRates
+
+	prefetchesUntil int64 // the time by which every prefetched delivery has started or was declined
 }
 
 // Limits returns the limits that l enforces.
@@ -71,6 +79,7 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 	if q.Limiter != nil {
 		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.Exhausted(tb.Clock.Now))), q.Limiter.groups.byID
 		l.permits, l.groups.permits, l.handlers = q.Limiter.permits, q.Limiter.groups.permits, q.Limiter.handlers
+		l.prefetchesUntil = q.Limiter.prefetchesUntil
 		tb.removeRateTimers(q)
 	}
 	l.permits = tb.joinPermits(l.permits, routeRateKeyPrefix+RouteOf(q.Name), l.shared.RateLimit, permitQueue{q})
@@ -85,9 +94,30 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 
 // charge counts a delivery of e toward the rate limits.
 func (l *Limiter) charge(e *broker.Entry) {
-	l.paidUntil = l.pace.Charge(l.paidUntil, l.owner.table.Clock.Now)
-	l.groups.charge(e)
+	now := l.owner.table.Clock.Now
+	reservedAt := min(now, l.prefetchesUntil)
+	l.paidUntil = l.pace.Charge(l.pace.Reserve(l.paidUntil, reservedAt), now)
+	l.groups.charge(e, reservedAt)
 	l.permits.Spend(0)
+}
+
+// prefetchLimit returns the number of deliveries in flight up to which one more may be prefetched. A permit of a limit that
+// all executions share must be used at once.
+func (l *Limiter) prefetchLimit() int {
+	switch {
+	case l == nil:
+		return math.MaxInt
+	case l.permits != nil || l.groups.permits != nil:
+		return 0
+	}
+	return min(l.pace.Reservable(), l.groups.pace.Reservable())
+}
+
+// notePrefetch makes the rate limits leave room for the late start of prefetched deliveries.
+func (l *Limiter) notePrefetch() {
+	if l != nil && l.owner.table != nil {
+		l.prefetchesUntil = l.owner.table.Clock.Now + longestPrefetchWait
+	}
 }
 
 // LimitsRate reports whether l enforces any rate limit.

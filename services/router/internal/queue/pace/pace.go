@@ -1,7 +1,11 @@
 // Package pace holds the arithmetic of rate limits. All times and durations are in the nanoseconds of a clock.Clock.
 package pace
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"math"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // Pace spaces deliveries so that at most N of them start in any period P. It is the generic cell rate
 // algorithm, whose only state is paidUntil: the time at which the intervals of all past deliveries have ended, or 0 if
@@ -36,6 +40,23 @@ func (p Pace) Charge(paidUntil, now int64) int64 {
 		return now + p.Interval
 	}
 	return max(paidUntil, now-p.Slack) + p.Interval
+}
+
+// Reserve returns paidUntil without half of the slack that it had left at the given time. Up to Reservable deliveries that
+// were charged earlier may then still start at that time, without exceeding the limit.
+func (p Pace) Reserve(paidUntil, at int64) int64 {
+	if paidUntil == 0 {
+		return 0
+	}
+	return max(paidUntil, at-p.Slack/2)
+}
+
+// Reservable returns the number of deliveries for which Reserve leaves room.
+func (p Pace) Reservable() int {
+	if p.Interval == 0 {
+		return math.MaxInt
+	}
+	return int(p.Slack / 2 / p.Interval)
 }
 
 // Exhausted returns the highest paidUntil that the deliveries up to the given time can have caused.
