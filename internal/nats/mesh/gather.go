@@ -34,6 +34,9 @@ type Members[R any] struct {
 	// Linger is how long to wait for the next reply once no member is missing. It is for instances that are in no
 	// list, such as registries and gateways.
 	Linger time.Duration
+	// Roster, which is optional, avoids most of those waits. It needs Identify, which returns the instance of a reply.
+	Roster   *Roster
+	Identify func(reply R) string
 }
 
 // Missing describes the members that did not reply in time. Their contents are neither listed nor counted.
@@ -90,7 +93,14 @@ func gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, me
 	if err != nil {
 		return nil, requestError(subject, err)
 	}
-	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
+	isCutShort := false
+	defer func() {
+		if isCutShort {
+			members.Roster.watch(sub, members.Linger)
+		} else {
+			_ = sub.Unsubscribe() // fails only if the connection is closed, which also ends the subscription
+		}
+	}()
 	first, err := resendUntilReply(ctx, nc, sub, func() error {
 		copies++
 		request.Reply = inbox + strconv.Itoa(copies)
@@ -102,15 +112,16 @@ func gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, me
 	case err != nil:
 		return nil, requestError(subject, err)
 	}
-	return collect(ctx, sub, first, members)
+	var replies []R
+	if replies, isCutShort, err = collect(ctx, sub, first, members); !isCutShort {
+		members.remember(replies)
+	}
+	return replies, err
 }
 
-// collect decodes first and the later replies to the same copy of the request.
-func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg, members Members[R]) ([]R, error) {
-	var (
-		replies []R
-		errs    []error
-	)
+// collect decodes first and the later replies to the same copy of the request. It reports whether the roster has ended the wait.
+func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg, members Members[R]) (replies []R, isCutShort bool, _ error) {
+	var errs []error
 	for msg := first; msg != nil && !isNoRespondersStatus(msg); {
 		var r R
 		if err := decodeReply(msg, &r); err == nil {
@@ -120,6 +131,9 @@ func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg
 		}
 		idleTimeout := members.Timeout
 		if len(members.Missing(replies)) == 0 {
+			if members.isComplete(replies) {
+				return replies, true, errors.Join(errs...)
+			}
 			idleTimeout = members.Linger
 		} else if len(errs) > 0 { // the failed member stays missing
 			idleTimeout = min(idleTimeout, Linger)
@@ -132,7 +146,7 @@ func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg
 			msg, _ = nextReply(ctx, sub, idleTimeout)
 		}
 	}
-	return replies, errors.Join(errs...)
+	return replies, false, errors.Join(errs...)
 }
 
 // resendUntilReply calls send and returns the first reply on sub. It calls send again after a reconnect

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -22,17 +23,30 @@ const (
 
 // Stats returns the statistics of every service instance, sorted by service and instance. See gatherInstances.
 func Stats(ctx context.Context, nc *nats.Conn) ([]wire.Stats, mesh.Missing, error) {
-	return gatherInstances(ctx, nc, wire.OpStats.Subject, statsTimeout, func(s wire.Stats) []string { return []string{s.Service, s.Instance} })
+	return new(Poller).Stats(ctx, nc)
 }
 
 // Ready is like Stats for the readiness of the instances.
 func Ready(ctx context.Context, nc *nats.Conn) ([]wire.Ready, mesh.Missing, error) {
-	return gatherInstances(ctx, nc, wire.OpReady.Subject, readyTimeout, func(r wire.Ready) []string { return []string{r.Service, r.Instance} })
+	return new(Poller).Ready(ctx, nc)
+}
+
+// Poller speeds up repeated requests to all instances of one mesh; see mesh.Roster. The zero value is ready for concurrent use.
+type Poller struct{ stats, ready mesh.Roster }
+
+// Stats is like the function Stats.
+func (p *Poller) Stats(ctx context.Context, nc *nats.Conn) ([]wire.Stats, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, wire.OpStats.Subject, statsTimeout, &p.stats, func(s wire.Stats) []string { return []string{s.Service, s.Instance} })
+}
+
+// Ready is like the function Ready.
+func (p *Poller) Ready(ctx context.Context, nc *nats.Conn) ([]wire.Ready, mesh.Missing, error) {
+	return gatherInstances(ctx, nc, wire.OpReady.Subject, readyTimeout, &p.ready, func(r wire.Ready) []string { return []string{r.Service, r.Instance} })
 }
 
 // gatherInstances waits for every required service and all of its shards, and reports those that are missing. identify
 // returns the service and instance of a reply.
-func gatherInstances[R wire.ShardReply](ctx context.Context, nc *nats.Conn, subject string, timeout time.Duration, identify func(R) []string) ([]R, mesh.Missing, error) {
+func gatherInstances[R wire.ShardReply](ctx context.Context, nc *nats.Conn, subject string, timeout time.Duration, roster *mesh.Roster, identify func(R) []string) ([]R, mesh.Missing, error) {
 	members := mesh.Members[R]{Timeout: timeout, Linger: mesh.Linger, Missing: func(all []R) (missing mesh.Missing) {
 		for _, service := range requiredServices {
 			own := slices.DeleteFunc(slices.Clone(all), func(r R) bool { return identify(r)[0] != service })
@@ -40,6 +54,7 @@ func gatherInstances[R wire.ShardReply](ctx context.Context, nc *nats.Conn, subj
 		}
 		return missing
 	}}
+	members.Roster, members.Identify = roster, func(r R) string { return strings.Join(identify(r), " ") }
 	all, missing, err := mesh.Gather(ctx, nc, subject, protocol.Empty{}, members)
 	slices.SortFunc(all, func(a, b R) int { return slices.Compare(identify(a), identify(b)) })
 	return all, missing, err

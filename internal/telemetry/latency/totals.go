@@ -43,10 +43,11 @@ func (r Report) OfFunctions() Report {
 // gatherTimeout limits the wait for the reports of the routers.
 const gatherTimeout = 1500 * time.Millisecond
 
-// Gather requests the reports of all routers.
-func Gather(ctx context.Context, nc *nats.Conn) ([]Report, mesh.Missing, error) {
+// Gather requests the reports of all routers. roster may be nil.
+func Gather(ctx context.Context, nc *nats.Conn, roster *mesh.Roster) ([]Report, mesh.Missing, error) {
 	members := mesh.AllShards[Report]("router", gatherTimeout)
 	members.Linger = mesh.Linger // a router keeps its histograms after it has lost its shards
+	members.Roster, members.Identify = roster, func(r Report) string { return r.Recorder }
 	return mesh.Gather(ctx, nc, wire.SubjectLatencies, protocol.Empty{}, members)
 }
 

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -56,6 +57,7 @@ type meshAPI struct {
 	reconciler *metrics.Reconciler
 
 	readyChecks singleflight.Group
+	instances   admin.Poller
 }
 
 // addAPI registers every operation on mux, along with /readyz, /openapi.json, /openapi.yaml

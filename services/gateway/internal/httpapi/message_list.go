@@ -66,7 +66,7 @@ func (s *queueAPI) showLatency(ctx context.Context, in *latencyInput) (*response
 	if err != nil {
 		return nil, err
 	}
-	reports, missing, err := latency.Gather(ctx, s.nc)
+	reports, missing, err := latency.Gather(ctx, s.nc, nil)
 	result := QueueLatency{Route: scope.Template(queue), Missing: missing}
 	result.Wait, result.Handler = latency.Counts(reports, result.Route, latency.Queue), latency.Counts(reports, result.Route, latency.Handler)
 	for _, bound := range latency.Bounds {

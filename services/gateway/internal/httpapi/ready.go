@@ -95,7 +95,7 @@ func (s *meshAPI) checkReadiness(ctx context.Context) Readiness {
 	}
 	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
-	replies, missing, err := admin.Ready(ctx, s.nc)
+	replies, missing, err := s.instances.Ready(ctx, s.nc)
 	r.Warnings = missing // one hung router must not take every gateway out of its load balancer
 	if err != nil {
 		r.NotReady = append(r.NotReady, err.Error())

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -40,6 +41,9 @@ type Collector struct {
 	// functionNames and functions are like routes and latencies for the functions of jobs.
 	functionNames *routeNames
 	functions     *latency.Totals
+
+	instances admin.Poller
+	routers   mesh.Roster
 
 	mu       sync.Mutex
 	counters map[series]*monotonicCounter
@@ -166,7 +170,7 @@ func (c *Collector) gather() (stats []wire.Stats, ready map[string]float64, repo
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		ready = map[string]float64{}
-		all, _, err := admin.Ready(ctx, c.nc) // a missing instance is not counted as ready
+		all, _, err := c.instances.Ready(ctx, c.nc) // a missing instance is not counted as ready
 		for _, r := range all {
 			if r.Ready {
 				ready[r.Service]++
@@ -177,12 +181,12 @@ func (c *Collector) gather() (stats []wire.Stats, ready map[string]float64, repo
 		}
 	})
 	wg.Go(func() {
-		all, missing, err := latency.Gather(ctx, c.nc)
+		all, missing, err := latency.Gather(ctx, c.nc, &c.routers)
 		if reports, err = all, cmp.Or(err, missing.Err()); err != nil {
 			c.log.Warn("failed to collect latencies from some routers", "error", err)
 		}
 	})
-	stats, missing, err := admin.Stats(ctx, c.nc)
+	stats, missing, err := c.instances.Stats(ctx, c.nc)
 	if err = cmp.Or(err, missing.Err()); err != nil {
 		c.log.Warn("failed to collect statistics from some services", "error", err)
 	}
