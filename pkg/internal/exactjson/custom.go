@@ -2,12 +2,14 @@ package exactjson
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"time"
 )
 
 // isCustom reports whether t has its own marshaling methods. Only a round trip shows whether those are exact.
@@ -20,22 +22,44 @@ func isCustom(t reflect.Type) bool {
 	}
 }
 
-func encodeCustom(v reflect.Value, depth int) ([]byte, error) {
-	data, err := marshalCustom(v, depth)
-	if err != nil || v.Type() == rawType {
-		return data, err
+func encodeCustom(b []byte, v reflect.Value, s *shape, depth int) ([]byte, error) {
+	if s.Type == timeType {
+		return encodeTime(b, v)
 	}
-	restored := reflect.New(v.Type()).Elem()
-	if err := new(decoder).decodeCustom(data, restored, depth); err != nil {
+	data, err := marshalCustom(v, s, depth)
+	if err != nil {
 		return nil, err
 	}
-	if !equal(v, restored, depth) {
-		return nil, fmt.Errorf("the marshaling methods of %v do not restore an equal value", v.Type())
+	if s.Type != rawType {
+		restored := reflect.New(s.Type).Elem()
+		if err := new(decoder).decodeText(data, restored, s, depth); err != nil {
+			return nil, err
+		}
+		if !equal(v, restored, depth) {
+			return nil, notRestored(s.Type)
+		}
 	}
-	return data, nil
+	return append(b, data...), nil
 }
 
-func marshalCustom(v reflect.Value, depth int) ([]byte, error) {
+// encodeTime needs no round trip, because only the seconds of a zone's offset can be lost.
+func encodeTime(b []byte, v reflect.Value) ([]byte, error) {
+	t, _ := reflect.TypeAssert[time.Time](v)
+	b, err := t.AppendText(append(b, '"'))
+	if err != nil {
+		return nil, invalidValue(timeType)
+	}
+	if _, offset := t.Zone(); offset%60 != 0 {
+		return nil, notRestored(timeType)
+	}
+	return append(b, '"'), nil
+}
+
+func notRestored(t reflect.Type) error {
+	return fmt.Errorf("the marshaling methods of %v do not restore an equal value", t)
+}
+
+func marshalCustom(v reflect.Value, s *shape, depth int) ([]byte, error) {
 	switch pointer := addressable(v).Addr().Interface().(type) {
 	case json.Marshaler:
 		if data, err := pointer.MarshalJSON(); err == nil && isValid(data) {
@@ -43,29 +67,36 @@ func marshalCustom(v reflect.Value, depth int) ([]byte, error) {
 		}
 	case encoding.TextMarshaler:
 		if text, err := pointer.MarshalText(); err == nil {
-			return encodeScalar(nil, reflect.ValueOf(string(text)))
+			return encodeString(nil, string(text))
 		}
 	default:
-		return encodeKind(nil, v, depth)
+		return encodeKind(nil, v, s, depth)
 	}
-	return nil, invalidValue(v.Type())
+	return nil, invalidValue(s.Type)
 }
 
 // invalidValue replaces the error of a marshaling method, which often quotes the value.
 func invalidValue(t reflect.Type) error { return fmt.Errorf("the value is not a valid %v", t) }
 
-func (d decoder) decodeCustom(data []byte, v reflect.Value, depth int) error {
-	pointer := v.Addr().Interface()
-	switch pointer.(type) {
-	case json.Unmarshaler, encoding.TextUnmarshaler:
+func (d decoder) decodeCustom(v reflect.Value, s *shape, depth int) error {
+	var unmarshal func(data []byte) error
+	switch pointer := v.Addr().Interface().(type) {
+	case json.Unmarshaler:
+		unmarshal = pointer.UnmarshalJSON
+	case encoding.TextUnmarshaler:
+		unmarshal = func(data []byte) error { return json.Unmarshal(data, pointer) }
 	default:
 		d.allowsMissing = true // the type's marshaler, not its tags, decides which fields are sent
-		return d.decodeKind(data, v, depth)
+		return d.decodeKind(v, s, depth)
 	}
-	if json.Unmarshal(data, pointer) != nil {
-		return invalidValue(v.Type())
+	data, err := d.ReadValue()
+	if err != nil {
+		return err
 	}
-	kept, err := marshalCustom(v, depth)
+	if unmarshal(slices.Clip(data)) != nil {
+		return invalidValue(s.Type)
+	}
+	kept, err := marshalCustom(v, s, depth)
 	if err != nil {
 		return err
 	}
@@ -86,14 +117,14 @@ func (d decoder) checkKept(data, kept []byte, depth int) error {
 	case kind == kindNull:
 		return expect(data, kindOf(kept))
 	case kind == kindString:
-		_, err := parseString(data)
+		_, err := unquote(data)
 		return err
 	case kind != kindOf(kept):
 		return nil
 	case kind == kindNumber && significantDigits(string(data)) != significantDigits(string(kept)):
 		return errors.New("the number would be rounded")
 	case kind == kindArray:
-		return d.checkElementsKept(split(data), split(kept), depth)
+		return d.checkElementsKept(elementsOf(data), elementsOf(kept), depth)
 	case kind == kindObject:
 		return d.checkMembersKept(data, kept, depth)
 	default:
@@ -125,10 +156,15 @@ func (d decoder) checkMembersKept(data, kept []byte, depth int) error {
 	if err := json.Unmarshal(kept, &members); err != nil {
 		return err
 	}
-	return eachMember(data, func(name string, value []byte) error {
-		switch {
-		case members[name] != nil:
-			return d.checkKept(value, members[name], depth+1)
+	var seen names
+	r := newReader(data)
+	return r.eachMember(func(name []byte) error {
+		value, err := r.ReadValue()
+		switch err = cmp.Or(err, seen.add(name)); {
+		case err != nil:
+			return err
+		case members[string(name)] != nil:
+			return d.checkKept(value, members[string(name)], depth+1)
 		case d.ignoresUnknown, slices.Contains(emptyValues, string(value)):
 			return nil
 		default:

@@ -1,166 +1,217 @@
 package exactjson
 
 import (
-	"bytes"
 	"encoding/base64"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 )
 
-// decoder holds the settings of one conversion from JSON.
+// decoder holds the input and the settings of one conversion from JSON.
 type decoder struct {
+	reader
+
 	ignoresUnknown bool // a member without a field is not an error
 	allowsMissing  bool // a required field without a member is not an error
 }
 
-// decode stores valid JSON in v, which must be settable and zero.
-func (d decoder) decode(data []byte, v reflect.Value, depth int) error {
-	switch data = bytes.TrimSpace(data); {
+// decodeText is like decode for a whole JSON text, which replaces d's input.
+func (d decoder) decodeText(data []byte, v reflect.Value, s *shape, depth int) error {
+	d.reader = newReader(data)
+	if err := d.decode(v, s, depth); err != nil || d.isAtEnd() {
+		return err
+	}
+	return ErrMalformed
+}
+
+// decode stores the next value in v, which must be settable and zero. s is the shape of v.
+func (d decoder) decode(v reflect.Value, s *shape, depth int) error {
+	switch {
 	case depth > maxDepth:
 		return errTooDeep
-	case isCustom(v.Type()):
-		return d.decodeCustom(data, v, depth)
+	case s.isCustom:
+		return d.decodeCustom(v, s, depth)
 	default:
-		return d.decodeKind(data, v, depth)
+		return d.decodeKind(v, s, depth)
 	}
 }
 
 // decodeKind is like decode, but ignores the methods of v.
-func (d decoder) decodeKind(data []byte, v reflect.Value, depth int) error {
-	switch v.Kind() {
-	case reflect.Pointer:
-		if kindOf(data) == kindNull {
-			return nil
+func (d decoder) decodeKind(v reflect.Value, s *shape, depth int) error {
+	switch kind := v.Kind(); {
+	case (kind == reflect.Pointer || kind == reflect.Interface) && d.skipNull():
+		return nil
+	case kind == reflect.Pointer:
+		v.Set(reflect.New(s.elem.Type))
+		return d.decode(v.Elem(), s.elem, depth+1)
+	case kind == reflect.Interface && v.NumMethod() > 0:
+		return unsupported(s.Type)
+	case kind == reflect.Interface:
+		value, err := d.decodeDynamic(depth)
+		if err == nil {
+			v.Set(reflect.ValueOf(value))
 		}
-		v.Set(reflect.New(v.Type().Elem()))
-		return d.decode(data, v.Elem(), depth+1)
-	case reflect.Interface:
-		return d.decodeInterface(data, v, depth)
-	case reflect.Struct:
-		return d.decodeStruct(data, v, depth)
-	case reflect.Map:
-		return d.decodeMap(data, v, depth)
-	case reflect.Slice, reflect.Array:
-		return d.decodeList(data, v, depth)
+		return err
+	case kind == reflect.Struct:
+		return d.decodeStruct(v, s, depth)
+	case kind == reflect.Map:
+		return d.decodeMap(v, s, depth)
+	case kind == reflect.Array, kind == reflect.Slice && !s.isBytes:
+		return d.decodeList(v, s, depth)
+	}
+	data, err := d.ReadValue()
+	switch {
+	case err != nil:
+		return err
+	case s.isBytes:
+		return decodeBytes(data, v)
 	default:
 		return decodeScalar(data, v)
 	}
 }
 
-// dynamicTypes has the type that an empty interface receives for each kind of JSON value.
-var dynamicTypes = map[kind]reflect.Type{
-	kindBoolean: reflect.TypeFor[bool](),
-	kindNumber:  reflect.TypeFor[float64](),
-	kindString:  reflect.TypeFor[string](),
-	kindArray:   reflect.TypeFor[[]any](),
-	kindObject:  reflect.TypeFor[map[string]any](),
+// decodeDynamic returns the next value as an empty interface receives it.
+func (d decoder) decodeDynamic(depth int) (any, error) {
+	if depth > maxDepth {
+		return nil, errTooDeep
+	}
+	switch d.PeekKind() {
+	case jsontext.KindBeginArray:
+		list := []any{}
+		_, err := d.eachElement(func(int) error {
+			element, err := d.decodeDynamic(depth + 1)
+			list = append(list, element)
+			return err
+		})
+		return list, err
+	case jsontext.KindBeginObject:
+		object := map[string]any{}
+		return object, d.eachMember(func(name []byte) (err error) {
+			before := len(object)
+			if object[string(name)], err = d.decodeDynamic(depth + 1); len(object) == before {
+				return errDuplicate
+			}
+			return err
+		})
+	default:
+		data, err := d.ReadValue()
+		if err != nil {
+			return nil, err
+		}
+		return dynamicScalar(data)
+	}
 }
 
-func (d decoder) decodeInterface(data []byte, v reflect.Value, depth int) error {
-	if kindOf(data) == kindNull {
-		return nil
+func (d decoder) decodeStruct(v reflect.Value, s *shape, depth int) error {
+	if s.fieldsErr != nil {
+		return s.fieldsErr
 	}
-	if v.NumMethod() > 0 {
-		return unsupported(v.Type())
-	}
-	value := reflect.New(dynamicTypes[kindOf(data)]).Elem()
-	err := d.decode(data, value, depth)
-	v.Set(value)
-	return err
-}
-
-func (d decoder) decodeStruct(data []byte, v reflect.Value, depth int) error {
-	fields, err := fieldsOf(v.Type())
-	if err != nil {
-		return err
-	}
-	seen := make([]*field, 0, 16)
-	err = eachMember(data, func(name string, value []byte) error {
-		f := findField(fields, name)
-		seen = append(seen, f)
-		switch {
-		case f == nil && d.ignoresUnknown:
-			return nil
-		case f == nil:
+	var unknown names
+	seen, i := make([]bool, len(s.fields)), -1
+	err := d.eachMember(func(name []byte) error {
+		switch i = findField(s.fields, name, i+1); {
+		case i < 0 && !d.ignoresUnknown:
 			return errUnknown
-		case f.isQuoted && kindOf(value) != kindNull:
-			text, err := parseString(value)
-			if err != nil {
+		case i < 0:
+			if err := unknown.add(name); err != nil {
 				return err
 			}
-			return d.decodeUnquoted(text, v.FieldByIndex(f.index), depth+1)
-		default:
-			return d.decode(value, v.FieldByIndex(f.index), depth+1)
+			return d.SkipValue()
+		case seen[i]:
+			return errDuplicate
 		}
+		seen[i] = true
+		return d.decodeField(v, &s.fields[i], depth+1)
 	})
 	if err != nil || d.allowsMissing {
 		return err
 	}
-	for i := range fields {
-		if f := &fields[i]; f.isRequired && !slices.Contains(seen, f) {
-			return inField(f.name, errMissing)
-		}
+	return checkSet(s.fields, seen)
+}
+
+func (d decoder) decodeField(parent reflect.Value, f *field, depth int) error {
+	v := parent.FieldByIndex(f.index)
+	if !f.isQuoted || d.PeekKind() == jsontext.KindNull {
+		return d.decode(v, f.shape, depth)
 	}
-	return nil
+	data, err := d.ReadValue()
+	if err != nil {
+		return err
+	}
+	text, err := unquote(data)
+	if err != nil {
+		return err
+	}
+	return d.decodeUnquoted(text, v, f.shape, depth)
 }
 
 // decodeUnquoted decodes the JSON that was inside a string.
-func (d decoder) decodeUnquoted(text string, v reflect.Value, depth int) error {
-	if !isValid([]byte(text)) {
-		return fmt.Errorf("the string is not a valid %v", v.Type())
+func (d decoder) decodeUnquoted(text []byte, v reflect.Value, s *shape, depth int) error {
+	if !isValid(text) {
+		return fmt.Errorf("the string is not a valid %v", s.Type)
 	}
-	return d.decode([]byte(text), v, depth)
+	return d.decodeText(text, v, s, depth)
 }
 
-func (d decoder) decodeMap(data []byte, v reflect.Value, depth int) error {
-	v.Set(reflect.MakeMap(v.Type()))
-	return eachMember(data, func(name string, value []byte) error {
-		key, element := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
-		if !isIntegerKey(key) {
-			name = string(appendString(nil, name))
-		}
-		if err := d.decodeUnquoted(name, key, depth+1); err != nil {
+func (d decoder) decodeMap(v reflect.Value, s *shape, depth int) error {
+	v.Set(reflect.MakeMap(s.Type))
+	key, element := reflect.New(s.key.Type).Elem(), reflect.New(s.elem.Type).Elem()
+	return d.eachMember(func(name []byte) error {
+		key.SetZero()
+		element.SetZero()
+		if err := d.decodeKey(name, key, s.key, depth+1); err != nil {
 			return fmt.Errorf("invalid map key: %w", err)
 		}
-		if v.MapIndex(key).IsValid() {
+		before, err := v.Len(), d.decode(element, s.elem, depth+1)
+		v.SetMapIndex(key, element)
+		if v.Len() == before {
 			return errDuplicate
 		}
-		err := d.decode(value, element, depth+1)
-		v.SetMapIndex(key, element)
 		return err
 	})
 }
 
-func (d decoder) decodeList(data []byte, v reflect.Value, depth int) error {
-	if isBytes(v.Type()) {
-		return decodeBytes(data, v)
+func (d decoder) decodeKey(name []byte, key reflect.Value, s *shape, depth int) error {
+	switch {
+	case s.isString():
+		key.SetString(string(name))
+		return nil
+	case s.isInteger():
+		return d.decodeUnquoted(name, key, s, depth)
+	default:
+		return d.decodeText(appendString(nil, string(name)), key, s, depth)
 	}
-	if err := expect(data, kindArray); err != nil {
-		return err
-	}
-	elements := split(data)
-	if v.Kind() == reflect.Slice {
-		v.Set(reflect.MakeSlice(v.Type(), len(elements), len(elements)))
-	}
-	if len(elements) != v.Len() {
-		return fmt.Errorf("got %d elements, want %d", len(elements), v.Len())
-	}
-	for i, element := range elements {
-		if err := d.decode(element, v.Index(i), depth+1); err != nil {
-			return inElement(i, err)
+}
+
+func (d decoder) decodeList(v reflect.Value, s *shape, depth int) error {
+	n, err := d.eachElement(func(i int) error {
+		switch {
+		case v.Kind() == reflect.Slice:
+			if i == v.Cap() {
+				v.Grow(max(i, 4))
+			}
+			v.SetLen(i + 1)
+		case i >= v.Len():
+			return d.SkipValue()
 		}
+		return d.decode(v.Index(i), s.elem, depth+1)
+	})
+	switch {
+	case err == nil && n != v.Len():
+		return fmt.Errorf("got %d elements, want %d", n, v.Len())
+	case n == 0 && v.Kind() == reflect.Slice:
+		v.Set(reflect.MakeSlice(s.Type, 0, 0))
 	}
-	return nil
+	return err
 }
 
 func decodeBytes(data []byte, v reflect.Value) error {
-	text, err := parseString(data)
+	text, err := unquote(data)
 	if err != nil {
 		return err
 	}
-	decoded, err := base64.StdEncoding.Strict().DecodeString(text)
+	decoded, err := base64.StdEncoding.Strict().AppendDecode([]byte{}, text)
 	if err != nil {
 		return errors.New("the string is not standard padded base64")
 	}

@@ -12,6 +12,9 @@ func equal(a, b reflect.Value, depth int) bool {
 		return false
 	}
 	a, b = addressable(a), addressable(b)
+	if a.Comparable() && a.Equal(b) {
+		return true
+	}
 	if isEqual, ok := compareByMethod(a, b); ok {
 		return isEqual
 	}

@@ -34,7 +34,7 @@ var ErrMalformed = errors.New("not valid UTF-8 JSON")
 // Marshal returns JSON from which Unmarshal restores an equal value. A nil slice or map equals an empty one, and is
 // encoded as one. Two times are equal if they are the same instant.
 func Marshal[T any](value T) ([]byte, error) {
-	return encode(nil, reflect.ValueOf(&value).Elem(), 0)
+	return marshal(reflect.ValueOf(&value).Elem())
 }
 
 // MarshalAny is like Marshal for the dynamic type of value.
@@ -42,7 +42,7 @@ func MarshalAny(value any) ([]byte, error) {
 	if value == nil {
 		return []byte(null), nil
 	}
-	return encode(nil, addressable(reflect.ValueOf(value)), 0)
+	return marshal(addressable(reflect.ValueOf(value)))
 }
 
 // Unmarshal returns the value in data, unless T cannot hold all of it or a required field is missing. A field is required
@@ -57,13 +57,18 @@ func UnmarshalKnown[T any](data []byte) (T, error) {
 
 func unmarshal[T any](d decoder, data []byte) (T, error) {
 	var value, zero T
-	if !isValid(data) {
+	if !utf8.Valid(data) {
 		return zero, ErrMalformed
 	}
-	if err := d.decode(data, reflect.ValueOf(&value).Elem(), 0); err != nil {
+	err := d.decodeText(data, reflect.ValueOf(&value).Elem(), shapeOf(reflect.TypeFor[T]()), 0)
+	switch {
+	case err == nil:
+		return value, nil
+	case json.Valid(data):
 		return zero, err
+	default:
+		return zero, ErrMalformed
 	}
-	return value, nil
 }
 
 func isValid(data []byte) bool { return json.Valid(data) && utf8.Valid(data) }

@@ -257,6 +257,11 @@ func TestRefusal_NamesPathWithoutValue(t *testing.T) {
 		{receive[[]byte](`"-_8="`), "v: the string is not standard padded base64"},
 		{receive[string](`"secret\ud800"`), "v: the string is not valid Unicode"},
 		{receive[time.Time](`"secret"`), "v: the value is not a valid time.Time"},
+		{receive[time.Time](`"2027-01-01T00:00:00+24:00"`), "v: the value is not a valid time.Time"},
+		{receive[any](`{"a":1,"a":2}`), "v.a: the key appears twice"},
+		{receive[any](`{"\ud800":1}`), "v: invalid key"},
+		{receive[int](`1} {`), exactjson.ErrMalformed.Error()},
+		{receive[int](`"", "w": }`), exactjson.ErrMalformed.Error()},
 		{receive[map[int]int](`{"1":1,"1.0":2}`), "v.1.0: the key appears twice"},
 		{receive[string]("\"\xff\""), exactjson.ErrMalformed.Error()},
 	} {

@@ -6,7 +6,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync"
 )
 
 // field is a field of a struct, or of a struct that it embeds.
@@ -15,23 +14,12 @@ type field struct {
 	index    []int
 	isHidden bool // unexported, or tagged "-"
 
+	shape  *shape // nil if hidden
+	prefix []byte // the quoted name and a colon
+
 	isRequired bool // not hidden, not a pointer, and tagged neither omitempty nor omitzero
 
 	omitsEmpty, omitsZero, isQuoted bool // the tag's options
-}
-
-var fieldCache sync.Map // maps a reflect.Type to its []field
-
-func fieldsOf(t reflect.Type) ([]field, error) {
-	cached, _ := fieldCache.Load(t)
-	if fields, ok := cached.([]field); ok {
-		return fields, nil
-	}
-	fields, err := appendFields(nil, t, nil)
-	if err == nil {
-		fieldCache.Store(t, fields)
-	}
-	return fields, err
 }
 
 func appendFields(fields []field, t reflect.Type, parent []int) (_ []field, err error) {
@@ -56,7 +44,7 @@ func appendFields(fields []field, t reflect.Type, parent []int) (_ []field, err 
 			return nil, inField(f.name, errors.New("an embedded pointer is ambiguous: embed the value, or name it in a json tag"))
 		case tag == "-" || !declared.IsExported():
 			fields = append(fields, field{name: declared.Name, index: f.index, isHidden: true})
-		case findField(fields, f.name) != nil:
+		case findField(fields, []byte(f.name), 0) >= 0:
 			return nil, inField(f.name, errors.New("two fields have this name: rename one in its json tag"))
 		default:
 			fields = append(fields, f)
@@ -65,25 +53,32 @@ func appendFields(fields []field, t reflect.Type, parent []int) (_ []field, err 
 	return fields, nil
 }
 
-// findField returns the field with exactly this JSON name, or nil.
-func findField(fields []field, name string) *field {
-	for i := range fields {
-		if fields[i].name == name && !fields[i].isHidden {
-			return &fields[i]
+// findField returns the index of the field with exactly this JSON name, or -1. It tries the index likely first.
+func findField(fields []field, name []byte, likely int) int {
+	for n := range fields {
+		i := likely + n
+		if i >= len(fields) {
+			i -= len(fields)
+		}
+		if fields[i].name == string(name) && !fields[i].isHidden {
+			return i
 		}
 	}
-	return nil
+	return -1
 }
 
 // omits reports whether the field's tag leaves the value v out of the JSON object.
 func (f *field) omits(v reflect.Value) bool {
+	if !f.omitsEmpty && !f.omitsZero {
+		return false
+	}
 	switch v.Kind() {
 	case reflect.Slice, reflect.Map:
 		return f.omitsEmpty && v.Len() == 0 || f.omitsZero && v.IsNil()
 	case reflect.Struct, reflect.Array:
 		return f.omitsZero && v.IsZero()
 	default:
-		return (f.omitsEmpty || f.omitsZero) && v.IsZero()
+		return v.IsZero()
 	}
 }
 
@@ -93,13 +88,4 @@ func isScalar(t reflect.Type) bool {
 		t = t.Elem()
 	}
 	return !isCustom(t) && (t.Kind() <= reflect.Float64 || t.Kind() == reflect.String)
-}
-
-func isBytes(t reflect.Type) bool {
-	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8 && !isCustom(t.Elem())
-}
-
-// isIntegerKey reports whether a map key is a number, which JSON needs in quotes.
-func isIntegerKey(key reflect.Value) bool {
-	return (key.CanInt() || key.CanUint()) && !isCustom(key.Type())
 }

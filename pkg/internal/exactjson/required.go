@@ -1,8 +1,8 @@
 package exactjson
 
 import (
-	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"reflect"
 	"slices"
@@ -18,64 +18,59 @@ func UnmarshalStandard[T any](data []byte) (T, error) {
 	if err := json.Unmarshal(data, &value); err != nil {
 		return value, err
 	}
-	return value, checkRequired(bytes.TrimSpace(data), reflect.TypeFor[T](), 0)
+	r := newReader(data)
+	r.acceptsAnyName = true
+	return value, r.checkRequired(shapeOf(reflect.TypeFor[T]()), 0)
 }
 
-// checkRequired returns an error if data, which encoding/json has decoded into a t, lacks a required field at any depth.
-func checkRequired(data []byte, t reflect.Type, depth int) error {
-	switch kind := t.Kind(); {
-	case depth > maxDepth || isCustom(t):
-		return nil
+// checkRequired reads the next value, which encoding/json has decoded into the shape s. It returns an error if that lacks a
+// required field at any depth.
+func (r reader) checkRequired(s *shape, depth int) error {
+	switch kind, next := s.Kind(), r.PeekKind(); {
+	case depth > maxDepth || s.isCustom:
 	case kind == reflect.Struct:
-		return checkRequiredFields(data, t, depth)
-	case kindOf(data) == kindNull:
-		return nil
+		return r.checkRequiredFields(s, depth)
+	case next == jsontext.KindNull:
 	case kind == reflect.Pointer:
-		return checkRequired(data, t.Elem(), depth+1)
-	case kind == reflect.Map && !isScalar(t.Elem()):
-		for member := range slices.Chunk(split(data), 2) {
-			if err := checkRequired(member[1], t.Elem(), depth+1); err != nil {
-				return inField(strings.Trim(string(member[0]), `"`), err)
+		return r.checkRequired(s.elem, depth+1)
+	case kind == reflect.Map:
+		return r.eachMember(func([]byte) error { return r.checkRequired(s.elem, depth+1) })
+	case next == jsontext.KindBeginArray && s.elem != nil:
+		_, err := r.eachElement(func(i int) error {
+			if kind == reflect.Array && i >= s.Len() {
+				return r.SkipValue() // encoding/json has discarded it
 			}
-		}
-	case (kind == reflect.Slice || kind == reflect.Array) && kindOf(data) == kindArray && !isScalar(t.Elem()):
-		for i, element := range split(data) {
-			if kind == reflect.Array && i == t.Len() {
-				break // encoding/json has discarded the rest
-			}
-			if err := checkRequired(element, t.Elem(), depth+1); err != nil {
-				return inElement(i, err)
-			}
-		}
+			return r.checkRequired(s.elem, depth+1)
+		})
+		return err
 	}
-	return nil
+	return r.SkipValue()
 }
 
-func checkRequiredFields(data []byte, t reflect.Type, depth int) error {
-	fields, _ := fieldsOf(t) // has none if their names are ambiguous, which only encoding/json resolves
-	var members [][]byte
-	if kindOf(data) == kindObject {
-		members = split(data)
+// checkRequiredFields checks no field if their names are ambiguous, which only encoding/json resolves.
+func (r reader) checkRequiredFields(s *shape, depth int) error {
+	isSet, i := make([]bool, len(s.fields)), -1
+	if r.skipNull() {
+		return checkSet(s.fields, isSet)
 	}
-	isSet := make([]bool, len(fields))
-	for member := range slices.Chunk(members, 2) {
-		name, _ := parseString(member[0]) // an invalid name matches no field
-		i := slices.IndexFunc(fields, func(f field) bool { return !f.isHidden && f.name == name })
-		if i < 0 {
-			i = slices.IndexFunc(fields, func(f field) bool { return !f.isHidden && strings.EqualFold(f.name, name) })
+	err := r.eachMember(func(name []byte) error {
+		if i = findField(s.fields, name, i+1); i < 0 {
+			i = slices.IndexFunc(s.fields, func(f field) bool { return !f.isHidden && strings.EqualFold(f.name, string(name)) })
 		}
-		if i < 0 {
-			continue
-		}
-		declared := t.FieldByIndex(fields[i].index).Type
-		if kindOf(member[1]) == kindNull && !holdsNull(declared) {
-			continue
+		if i < 0 || r.PeekKind() == jsontext.KindNull && !s.fields[i].shape.holdsNull() {
+			return r.SkipValue()
 		}
 		isSet[i] = true
-		if err := checkRequired(member[1], declared, depth+1); err != nil {
-			return inField(name, err)
-		}
+		return r.checkRequired(s.fields[i].shape, depth+1)
+	})
+	if err != nil {
+		return err
 	}
+	return checkSet(s.fields, isSet)
+}
+
+// checkSet returns an error for the first required field that is not set.
+func checkSet(fields []field, isSet []bool) error {
 	for i := range fields {
 		if fields[i].isRequired && !isSet[i] {
 			return inField(fields[i].name, errMissing)
@@ -84,9 +79,9 @@ func checkRequiredFields(data []byte, t reflect.Type, depth int) error {
 	return nil
 }
 
-// holdsNull reports whether encoding/json can write null for a value of type t.
-func holdsNull(t reflect.Type) bool {
-	kind := t.Kind()
+// holdsNull reports whether encoding/json can write null for a value of this shape.
+func (s *shape) holdsNull() bool {
+	kind := s.Kind()
 	return kind == reflect.Pointer || kind == reflect.Interface || kind == reflect.Slice || kind == reflect.Map ||
-		isCustom(t) && t != timeType
+		s.isCustom && s.Type != timeType
 }

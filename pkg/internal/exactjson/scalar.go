@@ -1,13 +1,13 @@
 package exactjson
 
 import (
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"math"
 	"reflect"
 	"strconv"
 	"strings"
-	"unicode/utf8"
 )
 
 // maxFloatDigits is the number of significant digits that identify any float64.
@@ -31,11 +31,17 @@ func encodeScalar(b []byte, v reflect.Value) ([]byte, error) {
 			return nil, errors.New("the json.Number is not a number")
 		}
 		return append(b, text...), nil
-	case !utf8.ValidString(v.String()):
-		return nil, errors.New("the string is not valid UTF-8: use []byte for binary data")
 	default:
-		return appendString(b, v.String()), nil
+		return encodeString(b, v.String())
 	}
+}
+
+func encodeString(b []byte, text string) ([]byte, error) {
+	b, err := jsontext.AppendQuote(b, text)
+	if err != nil {
+		return nil, errors.New("the string is not valid UTF-8: use []byte for binary data")
+	}
+	return b, nil
 }
 
 func encodeFloat(b []byte, f float64, bits int) ([]byte, error) {
@@ -66,11 +72,31 @@ func decodeScalar(data []byte, v reflect.Value) error {
 	case !v.CanInt() && !v.CanUint() && !v.CanFloat():
 		return unsupported(v.Type())
 	case kindOf(data) == kindNumber && !setNumber(string(data), v):
-		return fmt.Errorf("%v cannot hold the number exactly", v.Type())
+		return inexact(v.Type())
 	default:
 		return expect(data, kindNumber)
 	}
 }
+
+// dynamicScalar returns a value that is neither an array nor an object as an empty interface receives it.
+func dynamicScalar(data []byte) (value any, _ error) {
+	switch kindOf(data) {
+	case kindString:
+		return parseString(data)
+	case kindBoolean:
+		value = data[0] == 't'
+	case kindNumber:
+		f, isExact := parseFloat(string(data), 64)
+		if !isExact {
+			return nil, inexact(reflect.TypeFor[float64]())
+		}
+		value = f
+	default:
+	}
+	return value, nil
+}
+
+func inexact(t reflect.Type) error { return fmt.Errorf("%v cannot hold the number exactly", t) }
 
 // setNumber stores a JSON number in v, and reports whether it fits.
 func setNumber(text string, v reflect.Value) bool {
@@ -84,23 +110,29 @@ func setNumber(text string, v reflect.Value) bool {
 		v.SetUint(n)
 		return err == nil
 	default:
-		f, err := strconv.ParseFloat(text, bits)
+		f, isExact := parseFloat(text, bits)
 		v.SetFloat(f)
-		return err == nil && denotes(text, f, bits)
+		return isExact
 	}
 }
 
-// denotes reports whether a JSON number is a way to write f, which is the nearest float of the given size.
-func denotes(text string, f float64, bits int) bool {
-	if !strings.ContainsAny(text, ".eE") {
-		return text == strconv.FormatFloat(f, 'f', 0, 64)
+// parseFloat returns the nearest float of the given size, and reports whether the JSON number is a way to write it.
+func parseFloat(text string, bits int) (f float64, isExact bool) {
+	f, err := strconv.ParseFloat(text, bits)
+	switch {
+	case err != nil:
+		return 0, false
+	case !strings.ContainsAny(text, ".eE"):
+		return f, math.Abs(f) < 1<<24 || text == strconv.FormatFloat(f, 'f', 0, 64)
 	}
-	digits := significantDigits(text)
-	if digits == significantDigits(strconv.FormatFloat(f, 'e', -1, bits)) {
-		return true
+	wide := f
+	if bits < 64 {
+		wide, _ = strconv.ParseFloat(text, 64)
 	}
-	wide, _ := strconv.ParseFloat(text, 64) // the sender may have printed more digits than necessary
-	return f != 0 && f == wide && len(digits) <= maxFloatDigits
+	if f != 0 && f == wide && (len(text) <= maxFloatDigits+1 || len(significantDigits(text)) <= maxFloatDigits) {
+		return f, true // the sender may have printed more digits than necessary
+	}
+	return f, significantDigits(text) == significantDigits(strconv.FormatFloat(f, 'e', -1, bits))
 }
 
 func significantDigits(number string) string {
