@@ -1,6 +1,6 @@
 // Package relay publishes the rows of a PostgreSQL outbox table to a mesh.
 //
-// A relay locks one destination per transaction, publishes its oldest rows in order, and deletes them. Any number of
+// A relay locks a destination in a transaction, publishes its oldest rows in order, and deletes them. Any number of
 // relays may share a table. See docs/design/publishing.md#transactional-outbox.
 package relay
 
@@ -44,6 +44,7 @@ type store interface {
 	destinations(ctx context.Context) ([]string, error)
 	listen(ctx context.Context, wake func(destination string)) error
 	claim(ctx context.Context, destination string, limit int, publish func([]row) outcome) error
+	claimStarts(ctx context.Context, destinations []string, start func(map[string]row) map[string]outcome) error
 }
 
 // publisher is the part of Mesh that a Relay uses.
@@ -72,6 +73,7 @@ type Relay struct {
 
 	claims, retries *semaphore.Weighted
 	goroutines      sync.WaitGroup
+	starts          startBatches
 
 	mu sync.Mutex
 	// draining has an entry for each destination with a goroutine. It is true if a row may have been
@@ -176,48 +178,58 @@ func (r *Relay) drain(ctx, publishing context.Context, destination string) {
 
 // forward publishes up to limit rows in one transaction.
 func (r *Relay) forward(ctx, publishing context.Context, destination string, limit int, isRetry bool) (result outcome, err error) {
+	execution, isStart := startedBy(destination)
+	if isStart && !isRetry {
+		return r.forwardStart(ctx, publishing, destination)
+	}
 	if isRetry {
 		if err := r.retries.Acquire(ctx, 1); err != nil {
 			return result, err
 		}
 		defer r.retries.Release(1)
 	}
+	err = r.withClaim(ctx, publishing, func(claiming, publishing context.Context) error {
+		return r.table.claim(claiming, destination, limit, func(rows []row) outcome {
+			starting, cancel := context.WithTimeout(ctx, batchDuration)
+			defer cancel()
+			switch closed, isClose := closedBy(destination); {
+			case isClose:
+				result = r.close(publishing, closed, &rows[0])
+			case isStart: // an execution rarely has a second row
+				result = r.start(publishing, execution, &rows[0])
+			default:
+				result = r.publish(starting, publishing, destination, rows)
+			}
+			return result
+		})
+	})
+	return result, r.conclude(destination, result, err)
+}
+
+// withClaim calls transact once another transaction may run, with the contexts for that and for its publishes.
+func (r *Relay) withClaim(ctx, publishing context.Context, transact func(claiming, publishing context.Context) error) error {
 	if err := r.claims.Acquire(ctx, 1); err != nil {
-		return result, err
+		return err
 	}
 	defer r.claims.Release(1)
 	if !r.mesh.isConnected() { // holding the lock would delay a relay that is connected
-		return result, protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh")
+		return protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh")
 	}
 	publishing, cancel := context.WithTimeout(publishing, publishTimeout)
 	defer cancel()
 	claiming, cancel := context.WithTimeout(context.WithoutCancel(ctx), claimTimeout) // a shutdown still records the results
 	defer cancel()
-	err = r.table.claim(claiming, destination, limit, func(rows []row) outcome {
-		starting, cancel := context.WithTimeout(ctx, batchDuration)
-		defer cancel()
-		if execution, isClose := closedBy(destination); isClose {
-			result = r.close(publishing, execution, &rows[0])
-		} else if execution, isStart := strings.CutPrefix(destination, client.OutboxStartPrefix); isStart {
-			result = r.start(publishing, execution, &rows[0])
-		} else {
-			result = r.publish(starting, publishing, destination, rows)
-		}
-		return result
-	})
+	return transact(claiming, publishing)
+}
+
+// conclude logs the refusals of a transaction that has returned err. It returns the reason to retry, or nil.
+func (r *Relay) conclude(destination string, result outcome, err error) error {
 	if err == nil {
 		for id, refusal := range result.refused {
 			r.log.Error("a row was refused and stays in the table", "destination", destination, "id", id, "error", refusal)
 		}
 	}
-	return result, cmp.Or(err, result.failure)
-}
-
-// start sends the start request in a row. Repeating it is harmless, because an equal request for the same id succeeds.
-// One row forms a batch, because an execution rarely has more.
-func (r *Relay) start(ctx context.Context, execution string, request *row) outcome {
-	_, err := r.mesh.StartEncodedExecution(ctx, execution, request.payload)
-	return r.outcomeOfRequest(request, err)
+	return cmp.Or(err, result.failure)
 }
 
 // outcomeOfRequest returns the outcome of a start or a close, to which the mesh has replied with err.

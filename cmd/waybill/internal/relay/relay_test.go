@@ -74,12 +74,32 @@ func (f *fake) claim(_ context.Context, destination string, limit int, publish f
 	if len(rows) == 0 {
 		return nil
 	}
-	result := publish(rows)
+	f.record(destination, publish(rows))
+	return nil
+}
+
+func (f *fake) claimStarts(_ context.Context, destinations []string, start func(map[string]row) map[string]outcome) error {
+	rows, size := map[string]row{}, 0
+	f.change(func() {
+		f.claims++
+		for _, destination := range destinations {
+			if i := slices.IndexFunc(f.rows[destination], func(r row) bool { return f.refused[r.id] == nil }); i >= 0 && size < maxBatchBytes {
+				rows[destination] = f.rows[destination][i]
+				size += len(rows[destination].payload)
+			}
+		}
+	})
+	for destination, result := range start(rows) {
+		f.record(destination, result)
+	}
+	return nil
+}
+
+func (f *fake) record(destination string, result outcome) {
 	f.change(func() {
 		maps.Copy(f.refused, result.refused)
 		f.rows[destination] = slices.DeleteFunc(f.rows[destination], func(r row) bool { return slices.Contains(result.published, r.id) })
 	})
-	return nil
 }
 
 // PublishMany fails the messages after a temporary error, and continues after a refusal, as the mesh does.
@@ -105,7 +125,8 @@ func (f *fake) PublishMany(ctx context.Context, messages []client.Message) (resu
 	return results, nil
 }
 
-func (f *fake) StartEncodedExecution(_ context.Context, execution string, request []byte) (_ client.ExecutionStatus, err error) {
+func (f *fake) StartEncodedExecution(ctx context.Context, execution string, request []byte) (_ client.ExecutionStatus, err error) {
+	sleep(ctx, f.latency["start"])
 	f.change(func() {
 		if err = f.errors[string(request)]; err == nil {
 			f.stored = append(f.stored, execution+":"+string(request))
@@ -159,6 +180,39 @@ func TestRelay_RefusesConflictingStartAndRetriesUnknownQueue(t *testing.T) {
 		delete(f.errors, "3")
 		f.run(t, time.Minute)
 		f.want(t, "e:1 e:3 e:4", 1)
+	})
+}
+
+func TestRelay_StartsShareTransactionsButNotFailures(t *testing.T) {
+	const starts = 1000
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.latency["start"] = 10 * time.Millisecond
+		for i := range starts {
+			f.add(fmt.Sprint("/start/e", i), fmt.Sprint(i))
+		}
+		f.errors["500"] = protocol.Errorf(protocol.CodeConflict, "another start")
+		f.errors["501"] = protocol.Errorf(protocol.CodeUnavailable, "failover")
+		f.run(t, 100*time.Millisecond) // one transaction for each takes 1.25 s
+		if got := len(slices.Compact(slices.Sorted(slices.Values(f.stored)))); got != starts-2 || len(f.stored) != got || len(f.refused) != 1 {
+			t.Errorf("got %d starts of %d executions and the refusals %v, want %d and one", len(f.stored), got, f.refused, starts-2)
+		}
+		f.stored, f.errors["501"] = nil, nil
+		f.run(t, time.Second)
+		f.want(t, "e501:501", 1)
+	})
+}
+
+func TestRelay_LargeStartsDoNotWaitForTheNextSearch(t *testing.T) {
+	const starts = 3 * maxClaims
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.latency["start"] = 10 * time.Millisecond
+		for i := range starts {
+			f.add(fmt.Sprint("/start/e", i), strings.Repeat("x", maxBatchBytes/2))
+		}
+		f.run(t, 500*time.Millisecond)
+		if len(f.stored) != starts {
+			t.Errorf("got %d starts, want %d", len(f.stored), starts)
+		}
 	})
 }
 

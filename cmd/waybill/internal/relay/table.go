@@ -185,7 +185,7 @@ func (t *Table) listen(ctx context.Context, wake func(destination string)) error
 // the published rows and stores the errors of the refused ones. It does not call publish if there are no such rows
 // or another relay holds the lock, and returns errInputPending for a close that must wait.
 func (t *Table) claim(ctx context.Context, destination string, limit int, publish func([]row) outcome) error {
-	err := pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{BeginQuery: beginClaim}, func(tx pgx.Tx) error {
+	return t.transact(ctx, func(tx pgx.Tx) error {
 		var isLocked bool
 		if err := tx.QueryRow(ctx, lockDestination, destination).Scan(&isLocked); err != nil || !isLocked {
 			return err
@@ -204,16 +204,26 @@ func (t *Table) claim(ctx context.Context, destination string, limit int, publis
 		if err := checkNoInput(ctx, tx, destination); err != nil {
 			return err
 		}
-		result, batch := publish(rows), &pgx.Batch{}
-		batch.Queue(deleteRows, destination, result.published)
-		for id, refusal := range result.refused {
-			batch.Queue(refuseRow, destination, id, strings.ToValidUTF8(refusal.Error(), "?"))
-		}
-		return tx.SendBatch(ctx, batch).Close()
+		return record(ctx, tx, map[string]outcome{destination: publish(rows)})
 	})
-	if err != nil {
+}
+
+func (t *Table) transact(ctx context.Context, do func(pgx.Tx) error) error {
+	if err := pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{BeginQuery: beginClaim}, do); err != nil {
 		t.reconnectIfReadOnly(err)
 		return fmt.Errorf("database: %w", err)
 	}
 	return nil
+}
+
+// record deletes the published rows of each destination, and stores the errors of the refused ones.
+func record(ctx context.Context, tx pgx.Tx, results map[string]outcome) error {
+	batch := &pgx.Batch{}
+	for destination, result := range results {
+		batch.Queue(deleteRows, destination, result.published)
+		for id, refusal := range result.refused {
+			batch.Queue(refuseRow, destination, id, strings.ToValidUTF8(refusal.Error(), "?"))
+		}
+	}
+	return tx.SendBatch(ctx, batch).Close()
 }
