@@ -167,6 +167,10 @@ func queueScenarios(s settings) []scenario {
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
 		{name: "fairness", title: fmt.Sprintf("one tenant's %s jobs:", thousands(s.TenantBacklog)), rows: fairnessRows, systems: meshOnly, run: onMesh(fairness)},
+		{
+			name: "queue-options", title: "a backlog of jobs, 2 ms round trip:", rows: optionRows(),
+			systems: meshOnly, roundTrip: 2 * time.Millisecond, run: onMesh(queueOptions),
+		},
 		{name: "isolation", title: fmt.Sprintf("another run's backlog of %s:", thousands(s.NeighborBacklog)), rows: isolationRows, systems: meshOnly, run: onMesh(isolation)},
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
 		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
