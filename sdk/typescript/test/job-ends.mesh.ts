@@ -53,6 +53,9 @@ test("jobs report their ends", async (t) => {
 test("invalid labels and endings are refused at the call", async () => {
   await assert.rejects(work.enqueue({ how: "" }, { labels: { "a b": "1" } }), /INVALID_ARGS.*label name/);
   await assert.rejects(first.start({}, { labels: { a: "x".repeat(256) } }), /LIMIT_EXCEEDED/);
+  // The job has a default, which must not hide the invalid value.
+  await assert.rejects(work.enqueue({ how: "" }, { onEnd: null as never }), /INVALID_ARGS.*invalid onEnd null/);
+  await assert.rejects(first.start({}, { onEnd: null as never }), /INVALID_ARGS.*invalid onEnd null/);
   assert.throws(() => ended.bind({ text: 1 as never }), /INVALID_ARGS.*args\.text/);
   assert.deepEqual((await runHandler(first, {})).state, { step: 1 });
 });

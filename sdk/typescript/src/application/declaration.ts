@@ -306,7 +306,8 @@ export class Job<I, R> extends Declaration<I, R> {
    */
   async enqueue(input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
     const { onEnd } = this.spec;
-    return this.publish(this.#destination(), input, onEnd && options?.onEnd === undefined ? { ...options, onEnd } : options);
+    const usesDefault = onEnd && options?.onEnd === undefined;
+    return this.publish(this.#destination(), input, usesDefault ? { ...options, onEnd } : options);
   }
 
   /** Returns a job for `publishMany` or `publishTx`. It throws as `encode` does. */
