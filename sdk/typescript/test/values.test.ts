@@ -6,8 +6,8 @@ import * as fc from "fast-check";
 import * as v from "valibot";
 import { z } from "zod";
 import { ExactCodec } from "../src/application/exact-codec.js";
-import { ValueError } from "../src/application/values.js";
 import { type Codec, jsonCodec, RejectError, type Schema } from "../src/index.js";
+import { ValueError } from "../src/wire/values.js";
 
 fc.configureGlobal({ seed: Number(process.env.FAST_CHECK_SEED ?? 1), numRuns: 300 });
 

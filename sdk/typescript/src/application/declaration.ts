@@ -20,6 +20,7 @@ import {
 } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
 import { checkOptions } from "../wire/validate.js";
+import { explain, ValueError } from "../wire/values.js";
 import { isReference } from "./blobs.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
 import { bindEnd } from "./ending.js";
@@ -34,7 +35,6 @@ import type { Schema } from "./schema.js";
 import { setupValue, type WorkerOptions } from "./setup.js";
 import type { Spec } from "./spec.js";
 import { type StartOptions, type StartTxOptions, startRun, startRunTx } from "./start.js";
-import { explain, ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
 

@@ -3,9 +3,9 @@ import { isDeepStrictEqual, types } from "node:util";
 import { type Codec, isObject, jsonCodec } from "../wire/codec.js";
 import { errorText, RejectError } from "../wire/errors.js";
 import { encodePayload } from "../wire/message.js";
+import { checkJson, checkPreserved, memberAt, type Path, ValueError, withMember, writeJson } from "../wire/values.js";
 import { isReference, referenceField } from "./blobs.js";
 import { applySchema, type Schema } from "./schema.js";
-import { checkJson, checkPreserved, memberAt, type Path, ValueError, withMember, writeJson } from "./values.js";
 
 /**
  * Combines a codec and a schema, so that a value arrives equal to what was sent or is refused with a ValueError. A

@@ -5,11 +5,11 @@ import { ResultPages, type WireResult } from "../client/result-pages.js";
 import type { Limit } from "../wire/async.js";
 import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
 import { maxInlineBytes, onceKeyOf, type Packed, type Role } from "../wire/packed.js";
+import { explain } from "../wire/values.js";
 import { isReference } from "./blobs.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { type LazyResult, Results } from "./results.js";
 import type { Host, Spec } from "./spec.js";
-import { explain } from "./values.js";
 
 const maxInlineFinalBytes = 16 << 10;
 const joinRemedy = "pass it to after() or emitOn(), or as the option final of start() or closeExecution()";

@@ -6,12 +6,12 @@ import { checkName } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
 import { uuidV7 } from "../wire/uuid.js";
 import * as is from "../wire/validate.js";
+import { checkJson, explain, ValueError, writeJson } from "../wire/values.js";
 import { isReference, referenceField } from "./blobs.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { readResult } from "./payloads.js";
 import { recordingScope } from "./recording.js";
 import type { Host } from "./spec.js";
-import { checkJson, explain, ValueError, writeJson } from "./values.js";
 
 const maxExecutionLength = 64;
 const itemsRule = is.rule(

@@ -1,6 +1,6 @@
 import { types } from "node:util";
 import { errorText } from "../wire/errors.js";
-import { memberAt, ValueError } from "./values.js";
+import { memberAt, ValueError } from "../wire/values.js";
 
 /**
  * A synchronous validator that implements Standard Schema, such as one of Zod, Valibot or ArkType. It may add defaults,

@@ -1,8 +1,8 @@
 // Converts values to the JSON forms that all SDKs share, and detects a value that has changed.
 
 import { isDeepStrictEqual, types } from "node:util";
-import { isObject } from "../wire/codec.js";
-import { errorText, truncate } from "../wire/errors.js";
+import { isObject } from "./codec.js";
+import { errorText, truncate } from "./errors.js";
 
 export type Path = PropertyKey[];
 type Fields = Record<string, unknown>;
