@@ -87,7 +87,7 @@ export type { ScopedClient } from "./client/scoped.js";
 export { closeTx, publishTx, type Transaction } from "./client/transaction.js";
 export type { Worker } from "./client/worker.js";
 export { type AuthOptions, authFromEnv } from "./wire/auth.js";
-export { type Codec, jsonCodec } from "./wire/codec.js";
+export { type Codec, jsonCodec, type Payload } from "./wire/codec.js";
 export {
   type ErrorCode,
   HandlerAbortError,
@@ -98,14 +98,6 @@ export {
 } from "./wire/errors.js";
 export type { Labels } from "./wire/labels.js";
 export type { Logger } from "./wire/logger.js";
-export type {
-  Destination,
-  EndJob,
-  HeldOptions,
-  Message,
-  MessageOptions,
-  Payload,
-  SignalWaitOptions,
-} from "./wire/message.js";
+export type { Destination, EndJob, HeldOptions, Message, MessageOptions, SignalWaitOptions } from "./wire/message.js";
 export { job, queue, topic } from "./wire/message.js";
 export { activeContext, withContext } from "./wire/tracing.js";

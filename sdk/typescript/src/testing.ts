@@ -22,7 +22,7 @@ import type { Client } from "./client/client.js";
 import { deliveryFields, LazyAbort, ReceivedDelivery } from "./client/delivery.js";
 import { handlerScope } from "./client/handler-scope.js";
 import { limitOf, within } from "./wire/async.js";
-import { encodeWith } from "./wire/codec.js";
+import { encodeWith, jsonCodec } from "./wire/codec.js";
 import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
 import { type FollowUp, FollowUps, type SignalWait } from "./wire/follow-ups.js";
 import { encodeLabels, type Labels, labelsHeader, labelsRule } from "./wire/labels.js";
@@ -238,7 +238,7 @@ export async function runHandler<I, R>(
     });
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
     const run = { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
-    if (followUps?.state) Object.assign(run, { state: JSON.parse(Buffer.from(followUps.state).toString()) });
+    if (followUps?.state) Object.assign(run, { state: jsonCodec.decode(followUps.state) });
     // A test that compares the whole value need not list the kinds of calls that its handler does not make.
     for (const [name, value] of Object.entries(recording)) {
       Object.defineProperty(run, name, { value, enumerable: value.length > 0 });

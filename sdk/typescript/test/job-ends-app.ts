@@ -33,6 +33,6 @@ const second = app.stage("second", { maxRetries: 1 }, (_, { delivery, setState }
 });
 
 export const first = app.stage("first", {}, (_, { emit, setState }) => {
-  setState({ step: 1 });
+  setState({ step: 1, account: 9007199254740993n });
   emit(second, {});
 });

@@ -8,6 +8,7 @@ import { runHandler } from "../src/testing.js";
 import { app, ended, first, work } from "./job-ends-app.js";
 import { workerStarter } from "./worker-process.js";
 
+const state = { step: 1, account: 9007199254740993n };
 const idOf = (handle: { id: string }) => handle.id.split(".").at(-1);
 
 test("jobs report their ends", async (t) => {
@@ -37,7 +38,7 @@ test("jobs report their ends", async (t) => {
     const labels = { ticket: "47 & 11" };
     const run = await first.start({}, { labels, onEnd: ended.bind({ text: "run" }) });
     const status = await run.wait({ timeoutMs: 60_000 });
-    assert.deepEqual([status.labels, status.stateValue, status.failures[0]?.error], [labels, { step: 1 }, "47 & 11"]);
+    assert.deepEqual([status.labels, status.stateValue, status.failures[0]?.error], [labels, state, "47 & 11"]);
     const [runs, letters] = [
       await Array.fromAsync(app.runs({ labels })),
       await Array.fromAsync(app.deadLetters({ labels })),
@@ -57,5 +58,5 @@ test("invalid labels and endings are refused at the call", async () => {
   await assert.rejects(work.enqueue({ how: "" }, { onEnd: null as never }), /INVALID_ARGS.*invalid onEnd null/);
   await assert.rejects(first.start({}, { onEnd: null as never }), /INVALID_ARGS.*invalid onEnd null/);
   assert.throws(() => ended.bind({ text: 1 as never }), /INVALID_ARGS.*args\.text/);
-  assert.deepEqual((await runHandler(first, {})).state, { step: 1 });
+  assert.deepEqual((await runHandler(first, {})).state, state);
 });

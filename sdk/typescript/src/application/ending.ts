@@ -1,7 +1,7 @@
 // The final stage and the end job of a run.
 
 import type { EndReason } from "../client/execution-status.js";
-import { isObject } from "../wire/codec.js";
+import { isObject, parseVerbatim } from "../wire/codec.js";
 import { errorText, invalidArgs } from "../wire/errors.js";
 import { type EndJob, endJobOf, type Message, messageRules } from "../wire/message.js";
 import * as is from "../wire/validate.js";
@@ -102,7 +102,7 @@ export function endingOf(execution: string, { final, onEnd }: EndingOptions) {
 export function bindEnd(job: { message: (input: never) => Message }, args: unknown): EndJob {
   const check = (report: RunEnd) => {
     const { to, data } = job.message({ ...report, ...(args !== undefined && { args }) } as never);
-    const { args: encoded, ...end } = JSON.parse(Buffer.from(data).toString(), keepNumbers);
+    const { args: encoded, ...end } = parseVerbatim(Buffer.from(data)) as { args?: unknown };
     if (JSON.stringify(end) !== JSON.stringify(report)) throw new Error("its codec is not JSON");
     return { to, args: encoded };
   };
@@ -114,10 +114,3 @@ export function bindEnd(job: { message: (input: never) => Message }, args: unkno
     throw invalidArgs(`the onEnd job cannot receive a RunEnd (${errorText(cause)}): ${remedy}`, { cause });
   }
 }
-
-/** Makes JSON.stringify repeat each number as it was written, so that a bigint keeps its digits. */
-function keepNumbers(_: string, value: unknown, context?: { source: string }): unknown {
-  return typeof value === "number" ? (JSON as unknown as RawJson).rawJSON(context?.source as string) : value;
-}
-
-type RawJson = { rawJSON(text: string): unknown };

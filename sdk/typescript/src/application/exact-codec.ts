@@ -1,8 +1,7 @@
 import { isUtf8 } from "node:buffer";
 import { isDeepStrictEqual, types } from "node:util";
-import { type Codec, isObject, jsonCodec } from "../wire/codec.js";
+import { type Codec, encodePayload, isObject, jsonCodec } from "../wire/codec.js";
 import { errorText, RejectError } from "../wire/errors.js";
-import { encodePayload } from "../wire/message.js";
 import { checkJson, checkPreserved, memberAt, type Path, ValueError, withMember, writeJson } from "../wire/values.js";
 import { isReference, referenceField } from "./blobs.js";
 import { applySchema, type Schema } from "./schema.js";

@@ -5,9 +5,9 @@ import { decodeStatus, type ExecutionStatus } from "../client/execution-status.j
 import { checkHandle, MessageHandle, type Receipt } from "../client/handle.js";
 import { type EnqueueOptions, type PublishOptions, type RequestOptions, rules } from "../client/options.js";
 import { ScopedClient } from "../client/scoped.js";
-import { encodeWith, nativeCodec } from "../wire/codec.js";
+import { encodeWith, nativeCodec, type Payload } from "../wire/codec.js";
 import { WaybillError } from "../wire/errors.js";
-import type { Destination, Message, MessageOptions, Payload } from "../wire/message.js";
+import type { Destination, Message, MessageOptions } from "../wire/message.js";
 import { encodeHeaders, handleOf, job, packPayload } from "../wire/message.js";
 import { checkName, queuePrefix, topicPrefix } from "../wire/names.js";
 import { sharedStorage } from "../wire/shared.js";

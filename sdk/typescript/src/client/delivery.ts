@@ -1,5 +1,5 @@
 import { type Limit, limitOf } from "../wire/async.js";
-import { encodeWith, nativeCodec } from "../wire/codec.js";
+import { encodePayload, encodeWith, nativeCodec, type Payload } from "../wire/codec.js";
 import {
   errorText,
   HandlerAbortError,
@@ -13,9 +13,10 @@ import { failureText } from "../wire/failure.js";
 import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import { decodeLabels, type Labels, labelsHeader } from "../wire/labels.js";
-import { encodePayload, type MessageOptions, type Payload } from "../wire/message.js";
+import type { MessageOptions } from "../wire/message.js";
 import { extract, traceIdOf } from "../wire/tracing.js";
 import { maxScheduleMs } from "../wire/validate.js";
+import { encodeExactly } from "../wire/values.js";
 
 const maxProgressBytes = 4 << 10;
 const maxStateBytes = 1 << 10;
@@ -83,8 +84,8 @@ export interface Delivery {
    * Makes a JSON value the `stateValue` in the status of the run, if and only if this attempt succeeds. It replaces the
    * previous value, so of concurrent handlers the last to finish decides.
    *
-   * @throws PAYLOAD_TOO_LARGE above 1 KiB, UNSUPPORTED for a job or topic message, and INVALID_ARGS if the value has no
-   * JSON encoding or the handler has ended.
+   * @throws PAYLOAD_TOO_LARGE above 1 KiB, UNSUPPORTED for a job or topic message, and INVALID_ARGS if the handler has
+   * ended or JSON would change the value, as it would a `Map`, a `Date` or `NaN`.
    */
   setState(value: unknown): void;
 }
@@ -250,14 +251,16 @@ export class ReceivedDelivery implements Delivery {
   }
 
   setProgress(value: unknown): void {
-    this.#reportProgress(encodeLimited("progress", value, maxProgressBytes).toString());
+    this.#reportProgress(
+      limited("progress", encodeWith(nativeCodec, "the progress", value), maxProgressBytes).toString(),
+    );
   }
 
   setState(value: unknown): void {
     const followUps = this.#followUps;
     if (!followUps) throw new WaybillError("UNSUPPORTED", "only a stage can set a state: use setProgress in a job");
     if (followUps.hasEnded) throw invalidArgs("the handler has ended, so the state was not set: await what sets it");
-    followUps.state = encodeLimited("state", value, maxStateBytes);
+    followUps.state = limited("state", encodeExactly("state", value ?? null), maxStateBytes);
   }
 
   text(): string {
@@ -273,9 +276,8 @@ export class ReceivedDelivery implements Delivery {
   }
 }
 
-/** Returns a value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
-function encodeLimited(what: string, value: unknown, maxBytes: number): Buffer {
-  const json = encodeWith(nativeCodec, `the ${what}`, value);
+/** Returns a copy of an encoded value, or throws PAYLOAD_TOO_LARGE. */
+function limited(what: string, json: Uint8Array, maxBytes: number): Buffer {
   if (json.length <= maxBytes) return Buffer.from(json);
   const detail = `the ${what} of ${json.length} bytes exceeds the limit of ${maxBytes}: report a summary`;
   throw new WaybillError("PAYLOAD_TOO_LARGE", detail);

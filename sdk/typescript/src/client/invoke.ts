@@ -1,6 +1,6 @@
 // Calls a handler, in this process or in one of a worker's pool, and converts its end to a settlement.
 
-import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
+import { type Codec, encodePayload, encodeWith, nativeCodec, type Payload } from "../wire/codec.js";
 import { errorText, RejectError, truncate } from "../wire/errors.js";
 import {
   appendState,
@@ -13,7 +13,6 @@ import {
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import { labelsHeader } from "../wire/labels.js";
 import type { Logger } from "../wire/logger.js";
-import { encodePayload, type Payload } from "../wire/message.js";
 import { BlobReadError, maxInlineBytes, type Packed, uploadBlobs } from "../wire/packed.js";
 import { activeContext } from "../wire/tracing.js";
 import type { LazyAbort, Origin } from "./delivery.js";

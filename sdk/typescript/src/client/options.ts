@@ -1,7 +1,7 @@
 import type { TracerProvider } from "@opentelemetry/api";
 import { type Limit, limitOf } from "../wire/async.js";
 import { type AuthOptions, checkAuth } from "../wire/auth.js";
-import type { Codec } from "../wire/codec.js";
+import type { Codec, Payload } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Logger } from "../wire/logger.js";
 import {
@@ -11,7 +11,6 @@ import {
   type HeldOptions,
   type MessageOptions,
   messageRules,
-  type Payload,
 } from "../wire/message.js";
 import * as is from "../wire/validate.js";
 import { encodeQueueOptions, queueRules, queueRulesOf } from "./queue-encoding.js";

@@ -1,4 +1,5 @@
-import { type Destination, type Payload, queue, topic } from "../wire/message.js";
+import type { Payload } from "../wire/codec.js";
+import { type Destination, queue, topic } from "../wire/message.js";
 import { checkName, hasPrefix, topicPrefix } from "../wire/names.js";
 import * as is from "../wire/validate.js";
 import type { Handler } from "./delivery.js";

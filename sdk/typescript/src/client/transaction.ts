@@ -1,8 +1,9 @@
 // See docs/how-to/transactions.md.
 
 import { limitOf } from "../wire/async.js";
+import type { Payload } from "../wire/codec.js";
 import { invalidArgs } from "../wire/errors.js";
-import type { Destination, MessageOptions, Payload } from "../wire/message.js";
+import type { Destination, MessageOptions } from "../wire/message.js";
 import { handleOf, headerRecord, messageRules, packPayload } from "../wire/message.js";
 import { checkName, queuePrefix } from "../wire/names.js";
 import { uploadBlobs } from "../wire/packed.js";

@@ -1,6 +1,14 @@
 import { isUtf8 } from "node:buffer";
-import { errorText, invalidArgs } from "./errors.js";
-import { encodePayload, type Payload } from "./message.js";
+import { errorText, invalidArgs, quote } from "./errors.js";
+
+/** A message's payload. A string is sent as UTF-8. Do not modify a byte array until its publish has settled. */
+export type Payload = string | Uint8Array;
+
+export function encodePayload(data: Payload): Uint8Array {
+  if (data instanceof Uint8Array) return data;
+  if (typeof data === "string") return Buffer.from(data);
+  throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
+}
 
 /**
  * Converts inputs and results. An app's codec can use any format. The mesh stores a job as JSON, so an input that is
@@ -54,6 +62,13 @@ export const jsonCodec: Codec = {
     );
   },
 };
+
+/** Parses JSON so that JSON.stringify repeats each number as it was written, and a bigint keeps its digits. */
+export function parseVerbatim(data: Uint8Array): unknown {
+  return JSON.parse(textOf(data), (_, v: unknown, { source = "" }) =>
+    typeof v === "number" ? JSON.rawJSON(source) : v,
+  );
+}
 
 /** Returns a codec's output unchanged if it is a JSON object, and otherwise as a JSON string in Base64. */
 export function toJobPayload(data: Uint8Array): Uint8Array {

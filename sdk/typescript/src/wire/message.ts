@@ -1,11 +1,13 @@
 import { type MsgHdrs, headers as newHeaders } from "@nats-io/transport-node";
-import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import { encodePayload, type Payload, parseVerbatim } from "./codec.js";
+import { invalidArgs, quote, WaybillError } from "./errors.js";
 import { encodeLabels, type Labels, labelsHeader, labelsRule } from "./labels.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import type { Packed, Role } from "./packed.js";
 import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
+import { encodeExactly } from "./values.js";
 
 /** @internal A queue of an application. A producer creates a missing named queue, and only workers declare stages. */
 export interface DeclaredQueue {
@@ -76,9 +78,6 @@ export function job(queueName: string, namespace: string, functionId: string): D
     checkName("function", functionId),
   );
 }
-
-/** A message's payload. A string is sent as UTF-8. Do not modify a byte array until its publish has settled. */
-export type Payload = string | Uint8Array;
 
 /** The optional fields of a message. */
 export interface MessageOptions {
@@ -167,12 +166,6 @@ export const destinationRule = is.rule("the result of queue(), topic() or job()"
 const maxHeaderBytes = 64 << 10;
 const maxEndJobBytes = 4 << 10;
 
-export function encodePayload(data: Payload): Uint8Array {
-  if (data instanceof Uint8Array) return data;
-  if (typeof data === "string") return Buffer.from(data);
-  throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
-}
-
 /** @internal Validates a destination and a payload, and returns the form in which the payload is sent. */
 export function packPayload(to: Destination, payload: Payload, role: Role = "item"): Packed {
   destinationRule(to, "destination");
@@ -219,12 +212,8 @@ export function encodeEndJob(endJob: EndJob, encode: typeof headerRecord) {
   if (!to?.functionId) throw invalidArgs("invalid destination for onEnd: pass { to: job(queue, namespace, function) }");
   const { "Waybill-Function": functionId, ...headers } = encode(to, endJob);
   const [, namespace, ...name] = to.path.split(".");
-  try {
-    JSON.stringify(args);
-  } catch (cause) {
-    throw invalidArgs(`the args of onEnd have no JSON encoding: ${errorText(cause)}`, { cause });
-  }
-  return { queue: name.join("."), namespace, function: functionId, headers, ...(args !== undefined && { args }) };
+  const encoded = args !== undefined && { args: parseVerbatim(encodeExactly("args of onEnd", args)) };
+  return { queue: name.join("."), namespace, function: functionId, headers, ...encoded };
 }
 
 function endJobHeader(to: Destination, option: NonNullable<MessageOptions["onEnd"]>): string {

@@ -1,5 +1,6 @@
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { completes, type Limit, sleep, within } from "./async.js";
+import { jsonCodec } from "./codec.js";
 import type { Connection, Route } from "./connection.js";
 import { isTransient, replyError, WaybillError } from "./errors.js";
 
@@ -74,6 +75,9 @@ export function decodeReply<T>(msg: Msg, subject: string): T {
   }
   const error = replyError(body);
   if (error) throw error;
+  // The state value belongs to the application, so its large integers must not be rounded.
+  const status = body as { state_value?: unknown } | null;
+  if (status?.state_value) status.state_value = (jsonCodec.decode(msg.data) as typeof status).state_value;
   return body as T;
 }
 

@@ -1,8 +1,8 @@
 // Converts values to the JSON forms that all SDKs share, and detects a value that has changed.
 
 import { isDeepStrictEqual, types } from "node:util";
-import { isObject } from "./codec.js";
-import { errorText, truncate } from "./errors.js";
+import { isObject, jsonCodec } from "./codec.js";
+import { errorText, invalidArgs, truncate } from "./errors.js";
 
 export type Path = PropertyKey[];
 type Fields = Record<string, unknown>;
@@ -56,7 +56,7 @@ export function checkJson(value: unknown, path: Path = []): boolean {
 function checkMembers(container: unknown[] | Fields, path: Path): boolean {
   checkContainer(container, path);
   const isArray = Array.isArray(container);
-  let isNative = !("toJSON" in container);
+  let isNative = typeof (container as Fields).toJSON !== "function";
   for (const key of isArray ? container.keys() : Object.keys(container)) {
     const member = (container as Fields)[key];
     if (member === undefined && !isArray) continue;
@@ -92,9 +92,24 @@ export function writeJson(value: unknown): string {
   return `{${fields.map(([key, member]) => `${JSON.stringify(key)}:${writeJson(member)}`).join(",")}}`;
 }
 
+/**
+ * Encodes a value that is read without a schema, so that `jsonCodec` decodes an equal one. Otherwise it throws
+ * INVALID_ARGS, with `what` as the value's description.
+ */
+export function encodeExactly(what: string, value: unknown): Buffer {
+  try {
+    if (checkJson(value)) return Buffer.from(JSON.stringify(value));
+    const data = Buffer.from(writeJson(value));
+    checkPreserved(value, jsonCodec.decode(data), { agent: "JSON" });
+    return data;
+  } catch (error) {
+    throw invalidArgs(`invalid ${what}: ${explain(error)}`);
+  }
+}
+
 /** Describes how a value is compared with the output of a codec or schema. */
 export interface Comparison {
-  readonly agent: "codec" | "schema";
+  readonly agent: "codec" | "schema" | "JSON";
   /** Whether the agent may drop fields. */
   readonly ignoresUnknown?: boolean;
   /** Receives the path of each field that a schema has added. */
@@ -172,7 +187,7 @@ function describeChange(before: unknown, after: unknown, agent: string): string 
     if (types.isUint8Array(after)) return "is not the standard, padded Base64 form of the schema's bytes";
   }
   if (from === to) return `would be changed by the ${agent}`;
-  return `would change from ${from} to ${to}: declare a schema that preserves it`;
+  return `would change from ${from} to ${to}: ${agent === "JSON" ? "convert it" : "declare a schema that preserves it"}`;
 }
 
 function isInteger(value: unknown): value is number | bigint {
