@@ -95,12 +95,14 @@ test("a call fails if its handler returns a failure, and uses the client's codec
 });
 
 test("the log of a failed delivery names its execution", async (t) => {
-  const logged = Promise.withResolvers<Record<string, unknown> | undefined>();
-  const client = await connect(mesh.url, { logger: { ...logger, warn: (_, fields) => logged.resolve(fields) } });
+  const logged = Promise.withResolvers<Record<string, unknown>>();
+  const log = (message: string, fields?: Record<string, unknown>) => logged.resolve({ message, ...fields });
+  const client = await connect(mesh.url, { logger: { ...logger, warn: log, error: log } });
   t.after(() => client.close());
   await client.work("logged", "step", () => Promise.reject(new RejectError("no such month")));
   await producer.publish(queue("logged", "step"), "");
-  assert.equal((await logged.promise)?.execution, "logged");
+  const { message, execution } = await logged.promise;
+  assert.deepEqual({ message, execution }, { message: "message is dead-lettered", execution: "logged" });
 });
 
 test("a carriage return in a reply subject does not disturb the connection", async (t) => {

@@ -68,7 +68,7 @@ test("a handler is killed after its timeout, and no other message loses an attem
   for (const other of others) await other.result();
   assert.throws(() => process.kill(pid, 0), { code: "ESRCH" });
   await untilEnded(await worker.printed(/subprocess (\d+)/));
-  await worker.printed(/handler failed.*function\W+test\.hasty/);
+  await worker.printed(/message is dead-lettered.*job\W+test\.hasty.*outcome\W+timeout/);
 });
 
 test("a stall of the worker's own process is not part of a timeout", async (t) => {
