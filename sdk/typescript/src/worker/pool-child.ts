@@ -18,8 +18,6 @@ import { decodeTask } from "./task.js";
 import { forwardSpans, hasProvider } from "./telemetry.js";
 import { startWatchdog } from "./watchdog.js";
 
-const flushPauseMs = 60_000; // after a failed export, so that an outage of the collector does not delay every message
-
 const mark = process.env[markVariable];
 const deadlines = startWatchdog(1, { pid: process.ppid, mark });
 let isExiting = false;
@@ -44,16 +42,12 @@ class TaskServer {
   #timeoutMs = 0;
   #count = 0;
   #hasUncaughtException = false;
-  #flushed: Promise<void> | undefined;
-  #nextFlushAt: number;
 
   constructor(
     private readonly app: App,
     private readonly options: ProcessOptions,
-    buffersSpans: boolean,
   ) {
     this.#runner = new Runner(app, { deadlines, onBlocked: () => this.#freezeIfDueToBeKilled() });
-    this.#nextFlushAt = buffersSpans ? 0 : Infinity;
   }
 
   async run({ task, trace }: RunRequest): Promise<void> {
@@ -69,7 +63,6 @@ class TaskServer {
       },
     };
     this.#current = control;
-    if (this.#flushed) await this.#flushed; // this handler may get the process killed
     this.#startedAt = performance.now();
     this.#timeoutMs = invocation.wire.timeoutMs;
     send({ waybill: "started" });
@@ -87,6 +80,8 @@ class TaskServer {
     const abort = () => control?.abort.abort(kind, message);
     if (kind === "timeout" && control?.onTimeout) void control.onTimeout(abort);
     else abort();
+    // The parent kills this process unless the handler ends soon. The promise ends by itself within 3 s.
+    void flushSpans(this.app.tracerProvider);
   }
 
   onUncaughtException(error: unknown): void {
@@ -110,11 +105,6 @@ class TaskServer {
     const followsExit = settlement.outcome === "failed" && (await this.#exits.hasRecentExit());
     const ending = settlement === acknowledged ? undefined : { settlement, followsExit };
     send({ waybill: "ended", durationMs, ending, retireReason: this.#retireReason() });
-    if (performance.now() >= this.#nextFlushAt) this.#flushed = this.#flush();
-  }
-
-  async #flush(): Promise<void> {
-    if (!(await flushSpans(this.app.tracerProvider))) this.#nextFlushAt = performance.now() + flushPauseMs;
   }
 
   #retireReason(): string | undefined {
@@ -141,9 +131,8 @@ export default async function serve(options: ProcessOptions): Promise<string | u
     isExiting = true;
     return failureText(error);
   }
-  const buffersSpans = hasProvider(app);
-  if (options.forwardsSpans && !buffersSpans) forwardSpans(options.path, (span) => send({ waybill: "span", span }));
-  const server = new TaskServer(app, options, buffersSpans);
+  if (options.forwardsSpans && !hasProvider(app)) forwardSpans(options.path, (span) => send({ waybill: "span", span }));
+  const server = new TaskServer(app, options);
   const closed = Promise.withResolvers<void>();
   process.on("uncaughtException", (error) => server.onUncaughtException(error));
   process.on("message", (message: ParentMessage | null) => {
