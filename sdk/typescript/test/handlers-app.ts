@@ -68,7 +68,7 @@ const hangs = {
 
 export const stuck = app.stage(
   "stuck",
-  { ...options, timeoutMs: 300 },
+  { ...options, timeoutMs: 300, maxRetries: 2, backoffMs: 1 },
   async function stuckHandler({ how, ms }: { how: keyof typeof hangs; ms: number }, { signal }) {
     await hangs[how](ms, signal);
   },

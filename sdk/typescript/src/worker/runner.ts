@@ -7,13 +7,14 @@ import type { Control, Invocation } from "../client/invoke.js";
 import type { Settlement } from "../wire/frames.js";
 import { activeContext } from "../wire/tracing.js";
 import { type Deadlines, interruptKey } from "./deadlines.js";
-import { Awaits, framesBelow, trackAwaits } from "./stacks.js";
+import { type Awaits, AwaitTracker, framesBelow } from "./stacks.js";
 
 const lateLoopMs = 1000;
 
 class Run implements HandlerScope {
   hasEnded = false;
-  /** It is unset once the run needs no stack. */
+  needsStack = false;
+  /** It is set while the run needs a stack, unless it is the first attempt of its message. */
   awaits: Awaits | undefined;
   deadlineSlot: number | undefined;
   readonly #context = activeContext();
@@ -42,7 +43,7 @@ export interface Watchdog {
 
 export class Runner {
   readonly #bySlot = new Map<number, Run>();
-  readonly #removeHooks = trackAwaits(() => currentRun()?.awaits);
+  readonly #tracker = new AwaitTracker(() => currentRun()?.awaits);
 
   constructor(
     private readonly app: App,
@@ -57,9 +58,11 @@ export class Runner {
   /** Runs a handler. The promise is never rejected. */
   async runHandler(invocation: Invocation, control: Control): Promise<Settlement> {
     const run = new Run(invocation, control);
-    const { timeoutMs } = invocation.wire;
+    const { timeoutMs, attempt, generation } = invocation.wire;
     if (timeoutMs > 0) {
-      run.awaits = new Awaits();
+      run.needsStack = true;
+      // A delivery does not show why the previous attempt failed, so every repeated one may follow a timeout.
+      if (attempt > 1 || generation > 0) run.awaits = this.#tracker.begin();
       run.deadlineSlot = this.watchdog?.deadlines.add(timeoutMs);
       if (run.deadlineSlot !== undefined) this.#bySlot.set(run.deadlineSlot, run);
       // The abort would end the waits that the stack must show.
@@ -72,13 +75,14 @@ export class Runner {
   }
 
   close(): void {
-    this.#removeHooks();
+    this.#tracker.close();
   }
 
   async #reportAwaiting(run: Run): Promise<void> {
     const { awaits } = run;
-    if (!awaits) return;
+    if (!run.needsStack) return;
     this.#unwatch(run);
+    if (!awaits) return run.control.reportStack("the handler was waiting; a retry or a redrive records its stack");
     const stacks = await awaits.stacks(`Runner.${this.runHandler.name}`);
     run.control.reportStack(`the handler was waiting\n${stacks.join("\nand\n")}`);
   }
@@ -89,7 +93,7 @@ export class Runner {
     for (const slot of watchdog.deadlines.expired(0)) {
       const run = this.#bySlot.get(slot);
       // Outside all handlers, the event loop is usually just late, and will soon report what the handler waits for.
-      if (!run?.awaits || (!blocker && !watchdog.deadlines.expired(lateLoopMs).includes(slot))) continue;
+      if (!run?.needsStack || (!blocker && !watchdog.deadlines.expired(lateLoopMs).includes(slot))) continue;
       const stack = `${run === blocker ? "the handler" : "other code"} was blocking the event loop\n${frames.join("\n")}`;
       this.#unwatch(run);
       run.control.reportStack(stack);
@@ -98,7 +102,9 @@ export class Runner {
   }
 
   #unwatch(run: Run): void {
+    if (run.awaits) this.#tracker.end(run.awaits);
     run.awaits = undefined;
+    run.needsStack = false;
     const slot = run.deadlineSlot;
     if (slot === undefined) return;
     run.deadlineSlot = undefined;

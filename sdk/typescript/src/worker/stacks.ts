@@ -41,13 +41,32 @@ function framesAwaiting(promise: Promise<unknown>): Promise<string[]> {
   });
 }
 
-/** Notes each await in the current Awaits, and returns a function that stops it. */
-export function trackAwaits(current: () => Awaits | undefined): () => void {
-  if (!hasStacks) return () => {};
-  return v8.promiseHooks.createHook({
-    init: (promise, parent) => parent && current()?.add(promise, parent),
-    settled: (promise) => current()?.delete(promise),
-  }) as () => void;
+/** Notes each await in the current Awaits. Its hooks slow down every promise, so they exist only while one is in use. */
+export class AwaitTracker {
+  readonly #inUse = new Set<Awaits>();
+  #removeHooks: (() => void) | undefined;
+
+  constructor(private readonly current: () => Awaits | undefined) {}
+
+  begin(): Awaits {
+    const awaits = new Awaits();
+    this.#inUse.add(awaits);
+    if (!hasStacks) return awaits;
+    this.#removeHooks ??= v8.promiseHooks.createHook({
+      init: (promise, parent) => parent && this.current()?.add(promise, parent),
+      settled: (promise) => this.current()?.delete(promise),
+    }) as () => void;
+    return awaits;
+  }
+
+  end(awaits: Awaits): void {
+    if (this.#inUse.delete(awaits) && this.#inUse.size === 0) this.close();
+  }
+
+  close(): void {
+    this.#removeHooks?.();
+    this.#removeHooks = undefined;
+  }
 }
 
 /** The promises for which one handler waits. Tracking them is much cheaper than capturing a stack at each await. */
