@@ -7,7 +7,7 @@ import * as v from "valibot";
 import { z } from "zod";
 import { ExactCodec } from "../src/application/exact-codec.js";
 import { type Codec, jsonCodec, RejectError, type Schema } from "../src/index.js";
-import { ValueError } from "../src/wire/values.js";
+import { copyJson, ValueError } from "../src/wire/values.js";
 
 fc.configureGlobal({ seed: Number(process.env.FAST_CHECK_SEED ?? 1), numRuns: 300 });
 
@@ -182,6 +182,39 @@ test("the receiver refuses a value that it would change", () => {
   const valibot = inputs(v.object({ x: v.number() }));
   assert.throws(() => valibot.decode(Buffer.from('{"x":"secret"}')), refusal("x violates the schema"));
   assert.throws(() => valibot.decode(Buffer.from("{}")), refusal("x is missing"));
+});
+
+test("a copy equals the parsed JSON of a native value, and shares no part with it", () => {
+  const values = [text, fc.integer(), fc.boolean(), fc.constant(null)];
+  fc.assert(
+    fc.property(fc.anything({ key, values, maxDepth: 3, withNullPrototype: true }), (x) => {
+      const value = { x, list: [{}], absent: undefined, raw: JSON.rawJSON("1.0") };
+      const copy = copyJson(value) as typeof value;
+      assert.deepEqual(copy, JSON.parse(JSON.stringify(value)));
+      assert.notEqual(copy.list[0], value.list[0]);
+    }),
+  );
+});
+
+test("a schema that modifies its input is refused, and leaves the sender's value unchanged", () => {
+  const value = { x: { list: [2, 1] } };
+  const codec = inputs(z.object({ x: z.any().refine((x) => x.list.sort()) }));
+  assert.throws(() => codec.encode(value), refusal("x.list[0] would be changed"));
+  assert.deepEqual(value, { x: { list: [2, 1] } });
+});
+
+test("fields are compared by name, whatever their order", () => {
+  const codec = inputs(z.object({ a: z.number(), b: z.number().default(2), c: z.string().trim() }));
+  assert.deepEqual(roundTrip(codec, { c: "3", a: 1 }), { a: 1, b: 2, c: "3" });
+  assert.throws(() => codec.encode({ c: " 3", a: 1 }), refusal("c would be changed"));
+});
+
+test("a receiver without a schema refuses what a sender would", () => {
+  const nested = (depth: number) => "[".repeat(depth) + "]".repeat(depth);
+  for (const json of ["[1e999]", '["\\ud800"]', '{"\\udc00":1}', nested(200)]) {
+    assert.throws(() => inputs().decode(Buffer.from(`{"x":${json}}`)), refusal("x"), json);
+  }
+  assert.deepEqual(inputs().decode(Buffer.from(`{"x":${nested(199)}}`)), { x: JSON.parse(nested(199)) });
 });
 
 test("only a malformed payload or a codec's rejection is rejected", () => {

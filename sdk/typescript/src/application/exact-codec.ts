@@ -2,7 +2,17 @@ import { isUtf8 } from "node:buffer";
 import { isDeepStrictEqual, types } from "node:util";
 import { type Codec, encodePayload, isObject, jsonCodec } from "../wire/codec.js";
 import { errorText, RejectError } from "../wire/errors.js";
-import { checkJson, checkPreserved, memberAt, type Path, ValueError, withMember, writeJson } from "../wire/values.js";
+import {
+  checkJson,
+  checkParsed,
+  checkPreserved,
+  copyJson,
+  memberAt,
+  type Path,
+  ValueError,
+  withMember,
+  writeJson,
+} from "../wire/values.js";
 import { isReference, referenceField } from "./blobs.js";
 import { applySchema, type Schema } from "./schema.js";
 
@@ -48,12 +58,11 @@ export class ExactCodec implements Codec {
   /** Appends the paths of the schema's defaults to added. */
   #encode(value: unknown, added: Path[]): Uint8Array {
     const { schema } = this;
-    const how = { agent: schema ? "schema" : "codec", added } as const;
+    const how = { agent: schema ? "schema" : "codec", added, isChecked: this.isJson } as const;
     if (this.kind === "input" && !isObject(value)) throw new ValueError([], "is not an object of named arguments");
     if (this.isJson && checkJson(value)) {
-      const json = JSON.stringify(value);
-      if (schema) checkPreserved(value, applySchema(schema, JSON.parse(json)), how);
-      return Buffer.from(json);
+      if (schema) checkPreserved(value, applySchema(schema, copyJson(value)), how);
+      return Buffer.from(JSON.stringify(value));
     }
     const data = this.isJson ? Buffer.from(writeJson(value)) : this.#encodeCustom(value);
     checkPreserved(value, this.#decode(data, this.isJson ? value : undefined, false), how);
@@ -76,10 +85,11 @@ export class ExactCodec implements Codec {
 
   #decode(data: Uint8Array, original: unknown, ignoresUnknown: boolean): unknown {
     const value = this.#parse(data);
-    if (this.isJson && value !== undefined) checkJson(value);
+    if (this.isJson) checkParsed(value);
     if (!this.schema) return value;
-    const output = applySchema(this.schema, this.#parse(data), original); // a copy, which the schema can modify
-    checkPreserved(value, output, { agent: "schema", ignoresUnknown });
+    const copy = this.isJson ? copyJson(value) : this.#parse(data); // the schema can modify its input
+    const output = applySchema(this.schema, copy, original);
+    checkPreserved(value, output, { agent: "schema", ignoresUnknown, isChecked: this.isJson });
     return output;
   }
 

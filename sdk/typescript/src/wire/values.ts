@@ -7,6 +7,7 @@ import { errorText, invalidArgs, truncate } from "./errors.js";
 export type Path = PropertyKey[];
 type Fields = Record<string, unknown>;
 
+const hasOwn = Object.prototype.hasOwnProperty; // unlike Object.hasOwn, it costs nothing inside for-in
 const maxDepth = 200;
 const maxPathBytes = 200;
 const rfc3339 = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)$/;
@@ -34,17 +35,11 @@ export function explain(error: unknown): string {
  * JSON.stringify and JSON.parse preserve it. An undefined property counts as absent.
  */
 export function checkJson(value: unknown, path: Path = []): boolean {
-  if (typeof value === "string") {
-    if (!value.isWellFormed()) throw new ValueError(path, "has a lone surrogate, which is not valid Unicode");
-    return true;
-  }
-  if (typeof value === "number") {
-    if (!Number.isFinite(value)) throw new ValueError(path, "is not a finite number");
-    return !Object.is(value, -0) && Math.abs(value) <= Number.MAX_SAFE_INTEGER;
-  }
-  if (value === null || typeof value === "boolean") return true;
+  if (isNativeScalar(value)) return true;
   if (isList(value) || isRecord(value)) return checkMembers(value, path);
-  if (typeof value === "bigint" || types.isUint8Array(value)) return false;
+  if (typeof value === "string") throw new ValueError(path, "has a lone surrogate, which is not valid Unicode");
+  if (typeof value === "number" && !Number.isFinite(value)) throw new ValueError(path, "is not a finite number");
+  if (typeof value === "number" || typeof value === "bigint" || types.isUint8Array(value)) return false;
   if (!types.isDate(value)) {
     throw new ValueError(path, `has the type ${typeOf(value)}, which JSON lacks: convert it, or use another codec`);
   }
@@ -53,19 +48,76 @@ export function checkJson(value: unknown, path: Path = []): boolean {
   return false;
 }
 
+function isNativeScalar(value: unknown): boolean {
+  if (typeof value === "string") return value.isWellFormed();
+  if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER && !Object.is(value, -0);
+  return typeof value === "boolean" || value === null;
+}
+
+// The walks of this module use for-in, for which V8 neither lists nor looks up the keys.
 function checkMembers(container: unknown[] | Fields, path: Path): boolean {
   checkContainer(container, path);
-  const isArray = Array.isArray(container);
   let isNative = typeof (container as Fields).toJSON !== "function";
-  for (const key of isArray ? container.keys() : Object.keys(container)) {
-    const member = (container as Fields)[key];
-    if (member === undefined && !isArray) continue;
-    path.push(key);
-    checkJson(key, path);
-    if (!checkJson(member, path)) isNative = false;
-    path.pop();
+  if (Array.isArray(container)) {
+    for (let i = 0; i < container.length; i++) {
+      if (!isNativeScalar(container[i]) && !checkMember(container[i], i, path)) isNative = false;
+    }
+    return isNative;
+  }
+  for (const key in container) {
+    if (!hasOwn.call(container, key)) continue;
+    const member = container[key];
+    if (member === undefined) continue;
+    if (!key.isWellFormed()) checkMember(key, key, path);
+    if (!isNativeScalar(member) && !checkMember(member, key, path)) isNative = false;
   }
   return isNative;
+}
+
+function checkMember(member: unknown, key: PropertyKey, path: Path): boolean {
+  path.push(key);
+  const isNative = checkJson(member, path);
+  path.pop();
+  return isNative;
+}
+
+/** Like checkJson for the output of a JSON parser, of which only the scalars, the keys and the depth can be invalid. */
+export function checkParsed(value: unknown): void {
+  if (!hasOnlyValidParts(value, 0)) checkJson(value);
+}
+
+function hasOnlyValidParts(value: unknown, depth: number): boolean {
+  if (typeof value === "string") return value.isWellFormed();
+  if (typeof value === "number") return Number.isFinite(value);
+  if (typeof value !== "object" || value === null) return true;
+  if (depth >= maxDepth) return false;
+  if (Array.isArray(value)) {
+    for (const member of value) if (!hasOnlyValidParts(member, depth + 1)) return false;
+    return true;
+  }
+  for (const key in value) {
+    if (!key.isWellFormed() || !hasOnlyValidParts((value as Fields)[key], depth + 1)) return false;
+  }
+  return true;
+}
+
+/** Copies a parsed or native value. The result equals that of writing and parsing it, which takes much longer. */
+export function copyJson(value: unknown): unknown {
+  if (typeof value !== "object" || value === null) return value;
+  if (Array.isArray(value)) {
+    const copy = [...value];
+    for (let i = 0; i < copy.length; i++) if (typeof copy[i] === "object") copy[i] = copyJson(copy[i]);
+    return copy;
+  }
+  const copy: Fields = { ...value };
+  for (const key in copy) {
+    if (!hasOwn.call(copy, key)) continue;
+    const member = copy[key];
+    if (member === undefined) delete copy[key];
+    else if (typeof member === "object") copy[key] = copyJson(member);
+    else if (key === "rawJSON" && JSON.isRawJSON(value)) return JSON.parse(member as string);
+  }
+  return copy;
 }
 
 /** Refuses the parts of an array or object that a walk over its indexes or keys would miss or never finish. */
@@ -110,6 +162,8 @@ export function encodeExactly(what: string, value: unknown): Buffer {
 /** Describes how a value is compared with the output of a codec or schema. */
 export interface Comparison {
   readonly agent: "codec" | "schema" | "JSON";
+  /** Whether the value has passed checkJson or checkParsed. */
+  readonly isChecked?: boolean;
   /** Whether the agent may drop fields. */
   readonly ignoresUnknown?: boolean;
   /** Receives the path of each field that a schema has added. */
@@ -123,8 +177,9 @@ export interface Comparison {
 export function checkPreserved(before: unknown, after: unknown, how: Comparison, path: Path = []): void {
   if (Object.is(before, after)) return;
   if (isList(before) && isList(after) && before.length === after.length) {
-    checkContainer(before, path);
+    if (!how.isChecked) checkContainer(before, path);
     for (let i = 0; i < before.length; i++) {
+      if (Object.is(before[i], after[i])) continue;
       path.push(i);
       checkPreserved(before[i], after[i], how, path);
       path.pop();
@@ -137,16 +192,26 @@ export function checkPreserved(before: unknown, after: unknown, how: Comparison,
 }
 
 function checkFieldsPreserved(before: Fields, after: Fields, how: Comparison, path: Path): void {
-  checkContainer(before, path);
-  for (const key of Object.keys(before)) {
-    if (before[key] === undefined) continue;
+  if (!how.isChecked) checkContainer(before, path);
+  const [keys, members] = [Object.keys(after), Object.values(after)];
+  let inOrder = 0; // the leading fields of after that before has in the same order, which need no lookup
+  for (const key in before) {
+    if (!hasOwn.call(before, key)) continue;
+    const member = before[key];
+    if (member === undefined) continue;
+    const isNext = keys[inOrder] === key;
+    if (!isNext && !Object.hasOwn(after, key)) {
+      if (how.ignoresUnknown) continue;
+      throw new ValueError([...path, key], `is unknown to the ${how.agent}`);
+    }
+    const output = isNext ? members[inOrder++] : after[key];
+    if (Object.is(member, output)) continue;
     path.push(key);
-    if (Object.hasOwn(after, key)) checkPreserved(before[key], after[key], how, path);
-    else if (!how.ignoresUnknown) throw new ValueError(path, `is unknown to the ${how.agent}`);
+    checkPreserved(member, output, how, path);
     path.pop();
   }
-  if (how.agent === "schema" && !how.added) return;
-  for (const key of Object.keys(after)) {
+  if (inOrder === keys.length || (how.agent === "schema" && !how.added)) return;
+  for (const key of keys) {
     if (before[key] !== undefined || after[key] === undefined) continue;
     if (how.agent === "codec") throw new ValueError([...path, key], "would be added by the codec");
     how.added?.push([...path, key]);
