@@ -5,7 +5,7 @@ import { setImmediate, setTimeout } from "node:timers/promises";
 import { Capacity } from "../src/client/capacity.js";
 import type { Executor } from "../src/client/consumer.js";
 import { Consumer } from "../src/client/consumer.js";
-import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/client/delivery.js";
+import { acknowledged, type Delivery, declined, type Handler, shuttingDown } from "../src/client/delivery.js";
 import { Outcome } from "../src/client/invoke.js";
 import { Line } from "../src/client/line.js";
 import { LoopMonitor } from "../src/client/loop-monitor.js";
@@ -354,9 +354,13 @@ test("a delivery that may have been reassigned is not declined", async (t) => {
 /** Returns a handler that runs until finish is called with its delivery's id. */
 function gatedHandler() {
   const gates = new Map<string, () => void>();
+  const starts: string[] = [];
   return {
-    handler: ({ id }: { id: string }) => new Promise<void>((resolve) => gates.set(id, resolve)),
-    started: () => [...gates.keys()].join(""),
+    handler: ({ id }: { id: string }) => {
+      starts.push(id);
+      return new Promise<void>((resolve) => gates.set(id, resolve));
+    },
+    started: () => starts.join(""),
     finish: (id: string) => gates.get(id)!(),
   };
 }
@@ -495,10 +499,17 @@ function setUpWorker(t: TestContext) {
   const { runtime, tracker, expect } = setUpFlow(t, () => {}, 1);
   const [own, worker] = [new Capacity(1), new Capacity(2)];
   const { handler, started, finish } = gatedHandler();
+  const unstarted = new Set<string>();
+  const takeBack = (tokens: string) => {
+    for (const token of tokens) {
+      unstarted.add(token);
+      finish(token);
+    }
+  };
   const executor: Executor = {
     isIsolated: true,
     limitsOf: (source) => (source === "limited" ? [own, worker] : [worker]),
-    run: ({ wire }) => handler(wire).then(() => acknowledged),
+    run: ({ wire }) => handler(wire).then(() => (unstarted.delete(wire.id) ? declined : acknowledged)),
   };
   const shared = { executor, line: new Line(tracker, undefined) };
   const stage = (source: string) => {
@@ -508,7 +519,7 @@ function setUpWorker(t: TestContext) {
       for (const token of tokens) consumer.receive(tracker.begin("s0", wire(token))!);
     };
   };
-  return { limited: stage("limited"), other: stage("other"), own, started, finish, expect };
+  return { limited: stage("limited"), other: stage("other"), own, worker, started, finish, takeBack, expect };
 }
 
 test("a worker starts deliveries in order, except for those at their stage's own limit", async (t) => {
@@ -549,4 +560,30 @@ test("a stage without a process keeps its holds, and does not affect other stage
   await expect("ready:d");
   limited("d");
   assert.equal(started(), "abcd");
+});
+
+test("deliveries that the executor takes back return to their places", async (t) => {
+  const { other, worker, started, finish, takeBack, expect } = setUpWorker(t);
+  worker.setAvailable(3);
+  other("abcd");
+  worker.setAvailable(1);
+  takeBack("cb");
+  await expect("");
+  for (const token of "abcd") {
+    finish(token);
+    await expect(`acknowledged:${token}`);
+  }
+  assert.equal(started(), "abcbcd");
+});
+
+test("a delivery that was taken back is declined 100 ms after its arrival, with those behind it", async (t) => {
+  const { other, worker, takeBack, expect } = setUpWorker(t);
+  worker.setAvailable(3);
+  other("ab");
+  await expect("", 50);
+  other("c");
+  await expect("", 50);
+  worker.setAvailable(1);
+  takeBack("bc");
+  await expect("hold:b declined:b hold:c declined:c");
 });

@@ -1,7 +1,7 @@
 // The app of worker.mesh.ts.
 
 import { spawn } from "node:child_process";
-import { createWriteStream, existsSync, writeSync } from "node:fs";
+import { appendFileSync, createWriteStream, existsSync, writeSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
@@ -63,6 +63,15 @@ export const hasty = app.job("hasty", { queue }, ({ ms }: { ms: number }) => {
 export const pauseWorker = app.job("pause", { queue }, async () => {
   await setTimeout(100); // lets the worker start the timeout
   process.kill(process.ppid, "SIGSTOP");
+});
+
+/** Appends its number to the file STARTS, and is otherwise fast unless it has a fault. */
+export const quick = app.job("quick", { queue }, ({ n, fault }: { n: number; fault?: string }) => {
+  appendFileSync(process.env.STARTS as string, `${n}\n`);
+  if (fault === "die") process.kill(process.pid, "SIGKILL");
+  if (fault === "stick") block(600_000);
+  if (fault === "pause") block(300);
+  if (fault === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
 });
 
 export const hang = app.job(fault === "renames" ? "renamed" : "hang", { queue }, () => new Promise(() => {}));

@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { defaultLogger } from "../src/wire/logger.js";
 import { ProcessPool } from "../src/worker/pool.js";
-import { act, app, careless, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
+import { act, app, careless, hang, hasty, pauseWorker, quick, split, square } from "./worker-app.js";
 import { command, temporaryPath, until, workerStarter } from "./worker-process.js";
 
 const module = fileURLToPath(new URL("worker-app.js", import.meta.url));
@@ -176,6 +176,21 @@ test("a crash, a leak or a stray error replaces only the process, and fails only
     [0, 1, 1, 3, 3, 3, 6],
   );
   await worker.printed(/uncaught exception outside a handler.*left over/);
+});
+
+test("killing, blocking or recycling a process consumes no attempt of the jobs behind it", async (t) => {
+  const STARTS = temporaryPath(t);
+  const startWorker = await setUp(t);
+  const faults: Record<number, string> = { 150: "die", 300: "stick", 450: "pause", 600: "leak" };
+  const numbers = Array.from({ length: 1000 }, (_, n) => n);
+  const handles = await Promise.all(numbers.map((n) => quick.enqueue({ n, fault: faults[n] ?? "" })));
+  const worker = await startWorker("--concurrency 1 --kill-after 0 --max-runs 300 --max-memory 350", { STARTS });
+  const dead = [];
+  for (const [n, handle] of handles.entries()) if ((await handle.wait()).state !== "succeeded") dead.push(n);
+  assert.deepEqual(dead, [150, 300]);
+  // Each job has started once, and none has overtaken another.
+  assert.deepEqual(readFileSync(STARTS, "utf8").trim().split("\n").map(Number), numbers);
+  assert.equal(worker.output().match(/killing a handler/g)?.length, 1);
 });
 
 test("a shutdown waits for handlers, and a later SIGINT requeues them without an attempt", async (t) => {

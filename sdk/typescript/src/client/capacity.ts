@@ -28,7 +28,7 @@ export class Capacity {
     return [...this.#overdue].filter(({ deadline }) => deadline + hungMs < performance.now()).length >= this.size;
   }
 
-  /** Sets the usable slots to the number of ready handler processes, or to the mesh's default concurrency. */
+  /** Sets the usable slots to the room in the ready handler processes, or to the mesh's default concurrency. */
   setAvailable(slots: number): void {
     if (slots === this.#available) return;
     this.#available = slots;

@@ -12,7 +12,7 @@ import { type Control, type Invocation, invoke, type Target } from "./invoke.js"
 import type { PublishLate } from "./late-emits.js";
 import { Running } from "./limiter.js";
 import { Line, type LineOwner } from "./line.js";
-import type { LoopMonitor } from "./loop-monitor.js";
+import { type LoopMonitor, maxWaitMs } from "./loop-monitor.js";
 import { Progress } from "./progress.js";
 import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
@@ -29,7 +29,7 @@ export interface Executor {
   limitsOf(source: string): readonly Capacity[];
   /**
    * Runs a handler. The promise is never rejected. suspendTimeout stops the timeout while no handler is running, and
-   * its result starts the timeout anew.
+   * its result starts the timeout anew. The settlement `declined` returns the delivery to its place in the line.
    */
   run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Settlement>;
 }
@@ -177,7 +177,13 @@ export class Consumer {
     };
     const control = { abort: attempt, reportProgress, reportStack };
     attempt.context = ctx;
-    const invocation = { source, origin, wire, maxPayload: connection.maxPayload };
+    const invocation = {
+      source,
+      origin,
+      wire,
+      maxPayload: connection.maxPayload,
+      startBy: attempt.arrivedAt + maxWaitMs,
+    };
     this.#running.add(attempt);
     attempt.isRunning = true;
     attempt.startedAt = now;
@@ -190,6 +196,7 @@ export class Consumer {
         : invoke(this.target, invocation, control, connection.log, this.runtime.publishLate),
     );
     const finish = (settlement: Settlement) => {
+      if (settlement === declined) return this.#putBack(attempt); // its span is never ended, so it is not exported
       this.#settle(attempt, settlement);
       endProcess(span, settlement);
       this.#running.finish(attempt);
@@ -197,6 +204,15 @@ export class Consumer {
     };
     // The consumer owns this promise: drain waits until the attempt has finished.
     void ended.then(finish);
+  }
+
+  #putBack(attempt: Attempt): void {
+    clearTimeout(attempt.timer);
+    attempt.timer = undefined;
+    attempt.deadline = Infinity;
+    attempt.isRunning = false;
+    this.#running.finish(attempt);
+    this.#line.putBack(attempt, this.#owner, performance.now());
   }
 
   /** Frees the slot of a handler that has ended, and sends its outcome. */
@@ -211,7 +227,7 @@ export class Consumer {
     this.#line.finish(attempt, this.#owner, now);
     if (isLate && settlement.outcome !== "revoked") settlement = { ...timedOut, text: attempt.timeoutText };
     // Without timings, the router stops prefetching for a worker that might be unable to decline in time.
-    const isTimed = settlement.outcome !== "declined" && !loop?.wasRecentlyBlocked(now);
+    const isTimed = !loop?.wasRecentlyBlocked(now);
     if (attempt.isRevoked) tracker.discard(attempt);
     else tracker.settle(attempt, settlement, isTimed ? timingOf(attempt, now) : undefined);
   }
@@ -233,7 +249,10 @@ export class Consumer {
   /** Leaves the timer running, because that is cheaper. It checks the deadline again when it fires. */
   #suspendTimeout(attempt: Attempt, control: Control): () => void {
     attempt.deadline = Infinity;
-    return () => this.#startTimeout(attempt, control, performance.now());
+    return () => {
+      attempt.startedAt = performance.now();
+      this.#startTimeout(attempt, control, attempt.startedAt);
+    };
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */

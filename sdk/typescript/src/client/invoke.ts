@@ -46,6 +46,8 @@ export interface Invocation {
   readonly origin: Origin;
   readonly wire: WireDelivery;
   readonly maxPayload: number;
+  /** The value of performance.now() after which an executor must not keep the delivery waiting behind another. */
+  readonly startBy?: number;
 }
 
 /** Links a running handler to the consumer that holds its delivery. */

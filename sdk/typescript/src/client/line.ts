@@ -15,7 +15,7 @@ export interface LineOwner {
   admit(attempt: Attempt): boolean;
   /** Sends the signal `started`, and reports whether NATS has received it. The promise is never rejected. */
   reportStart(attempt: Attempt): Promise<boolean>;
-  /** Calls the handler. The owner must call Line.finish later. */
+  /** Calls the handler. The owner must call Line.finish or Line.putBack later. */
   run(attempt: Attempt, now: number): void;
   decline(attempt: Attempt): void;
 }
@@ -23,7 +23,6 @@ export interface LineOwner {
 interface Entry {
   readonly attempt: Attempt;
   readonly owner: LineOwner;
-  readonly position: number;
   readonly enteredAt: number;
   startReport: "none" | "pending" | "failed";
 }
@@ -76,7 +75,8 @@ export class Line implements Startable {
 
   /** Starts a delivery when a slot is free, or declines it. */
   submit(attempt: Attempt, owner: LineOwner, now: number): void {
-    const entry: Entry = { attempt, owner, position: this.#arrivals++, enteredAt: now, startReport: "none" };
+    attempt.position = this.#arrivals++;
+    const entry: Entry = { attempt, owner, enteredAt: now, startReport: "none" };
     for (const limit of owner.limits) this.#holds.get(limit)?.recordArrival();
     const full = this.#fullLimit(owner);
     const queue = this.#waiting.get(owner);
@@ -121,6 +121,21 @@ export class Line implements Startable {
     this.#assignSlots(now);
     // Another worker may hold the token of a revoked delivery, and an overdue one has no slot at its router.
     if (!attempt.isRevoked && !attempt.isOverdue) this.#passOnSlot(attempt, owner, now);
+    this.#advance(now);
+  }
+
+  /** Frees the slot of a delivery whose handler has not started after all, and returns the delivery to its place. */
+  putBack(attempt: Attempt, owner: LineOwner, now: number): void {
+    const entry: Entry = { attempt, owner, enteredAt: attempt.arrivedAt, startReport: "none" };
+    releaseSlot(attempt, owner, now);
+    if (this.#owners.get(owner)?.has(attempt.shard) ?? true) {
+      this.#decline(entry, now);
+    } else {
+      const queue = this.#waiting.get(owner) ?? new Queue();
+      queue.insert(entry, (other) => other.attempt.position < attempt.position);
+      this.#waiting.set(owner, queue);
+      this.#declineStale(now);
+    }
     this.#advance(now);
   }
 
@@ -178,7 +193,7 @@ export class Line implements Startable {
     let oldest: Entry | undefined;
     for (const queue of this.#waiting.values()) {
       const first = queue.peek() as Entry;
-      if (oldest && oldest.position < first.position) continue;
+      if (oldest && oldest.attempt.position < first.attempt.position) continue;
       if (!matches || matches(first.owner)) oldest = first;
     }
     return oldest;

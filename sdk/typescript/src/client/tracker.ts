@@ -13,6 +13,8 @@ export class Attempt extends LazyAbort {
   /** The lease term in which the delivery arrived or was last confirmed. */
   term = 0;
   arrivedAt = 0;
+  /** Its place in the order of arrival at its line. */
+  position = 0;
   startedAt = 0;
   deadline = Infinity;
   /** When a running handler's delivery is next revalidated. */

@@ -68,6 +68,13 @@ export class Queue<T> {
     this.#incoming.push(item);
   }
 
+  /** Adds an item behind the leading items that precede it. It takes linear time. */
+  insert(item: T, precedes: (other: T) => boolean): void {
+    this.#outgoing = this.#incoming.reverse().concat(this.#outgoing);
+    this.#incoming = [];
+    this.#outgoing.splice(this.#outgoing.findLastIndex((other) => !precedes(other)) + 1, 0, item);
+  }
+
   get size(): number {
     return this.#incoming.length + this.#outgoing.length;
   }

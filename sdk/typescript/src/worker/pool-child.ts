@@ -2,12 +2,12 @@
 
 import type { App } from "../application/app.js";
 import { acknowledged, LazyAbort, settlementOf } from "../client/delivery.js";
-import type { Control } from "../client/invoke.js";
+import type { Control, Invocation } from "../client/invoke.js";
 import type { HandlerAbortError } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { extract, flushSpans, withContext } from "../wire/tracing.js";
-import type { ChildMessage, ParentMessage, ProcessOptions, RunRequest } from "./handler-process.js";
+import type { ChildMessage, ParentMessage, ProcessOptions, RunRequest, Step } from "./handler-process.js";
 import { Leftovers } from "./leftovers.js";
 import { loadApp } from "./load.js";
 import { runSetupHooks } from "./placement.js";
@@ -28,15 +28,27 @@ process.on("SIGTERM", () => isExiting && exitWhenIdle());
 process.on("disconnect", () => process.exit(1));
 process.on("exit", () => isExiting || killSubprocesses(process.pid, mark, false));
 
-function send(message: ChildMessage): void {
-  process.send?.(message);
+function send(message: ChildMessage, onWritten = () => {}): void {
+  process.send?.(message, onWritten);
 }
 
-/** Runs the tasks of the parent, and reports how they end. */
+/** A run that the parent has sent. */
+interface Pending {
+  readonly id: number;
+  readonly startBy: number;
+  readonly invocation: Invocation;
+  readonly trace: RunRequest[3];
+  readonly control: Control;
+}
+
+/** Runs the tasks of the parent in order, and reports how they end. backlog.ts explains when it skips them. */
 class TaskServer {
   readonly #runner: Runner;
   readonly #exits = new SubprocessExits();
   readonly #leftovers = new Leftovers();
+  readonly #pending: Pending[] = []; // the first one has been reported as the next to start
+  #isSkipping = false;
+  #isRetired = false;
   #current: Control | undefined;
   #startedAt = 0;
   #timeoutMs = 0;
@@ -50,33 +62,17 @@ class TaskServer {
     this.#runner = new Runner(app, { deadlines, onBlocked: () => this.#freezeIfDueToBeKilled() });
   }
 
-  async run({ task, trace }: RunRequest): Promise<void> {
-    const invocation = decodeTask(task);
-    const control: Control = {
-      abort: new LazyAbort(),
-      reportProgress: (json) => this.#current === control && send({ waybill: "progress", json }),
-      reportStack: (stack) => this.#current === control && send({ waybill: "stack", stack }),
-      onLateEmit: (error) => {
-        if (this.#current !== control) return;
-        this.#hasUncaughtException = true; // the handler's other tasks may still be running
-        void this.#end(control, settlementOf(error, control.abort));
-      },
-    };
-    this.#current = control;
-    this.#startedAt = performance.now();
-    this.#timeoutMs = invocation.wire.timeoutMs;
-    send({ waybill: "started" });
-    const { source, origin } = invocation;
-    if (origin.route) this.#leftovers.begin();
-    const settlement = await withContext(extract(trace ?? {}), () => this.#runner.runHandler(invocation, control));
-    if (origin.route && settlement.outcome === "acknowledged") {
-      await this.#leftovers.wait(source, (this.#startedAt + (this.#timeoutMs || Infinity) - performance.now()) / 2);
+  add(requests: readonly RunRequest[]): void {
+    const wasIdle = this.#pending.length === 0;
+    for (const [id, limit, task, trace] of requests) {
+      const startBy = limit ?? Infinity;
+      this.#pending.push({ id, startBy, invocation: decodeTask(task), trace, control: this.#newControl(id) });
     }
-    void this.#end(control, settlement);
+    if (wasIdle) this.#advance({ waybill: "step", at: performance.now() });
   }
 
-  abort(kind: HandlerAbortError["kind"], message: string): void {
-    const control = this.#current;
+  abort(id: number, kind: HandlerAbortError["kind"], message: string): void {
+    const control = this.#pending.find((run) => run.id === id)?.control;
     const abort = () => control?.abort.abort(kind, message);
     if (kind === "timeout" && control?.onTimeout) void control.onTimeout(abort);
     else abort();
@@ -96,15 +92,77 @@ class TaskServer {
     }
   }
 
+  #newControl(id: number): Control {
+    const control: Control = {
+      abort: new LazyAbort(),
+      reportProgress: (json) => this.#current === control && send({ waybill: "progress", id, json }),
+      reportStack: (stack) => this.#current === control && send({ waybill: "stack", id, stack }),
+      onLateEmit: (error) => {
+        if (this.#current !== control) return;
+        this.#hasUncaughtException = true; // the handler's other tasks may still be running
+        void this.#end(control, settlementOf(error, control.abort));
+      },
+    };
+    return control;
+  }
+
+  /** Sends a step, and starts the next run once it is written. A handler that blocks or crashes would hold it back. */
+  #advance(step: Step): void {
+    const pending = this.#pending;
+    while (pending[0] && (this.#isRetired || (this.#isSkipping && pending[0].startBy < Infinity))) pending.shift();
+    const [next] = pending;
+    if (next) {
+      step.next = next.id;
+      send(step, () => this.#startOrSkip(next));
+    } else if (step.ended !== undefined) {
+      send(step);
+    }
+  }
+
+  #startOrSkip(run: Pending): void {
+    const now = performance.now();
+    this.#isSkipping = now > run.startBy || run.control.abort.reason !== undefined;
+    if (!this.#isSkipping) {
+      this.#startedAt = now;
+      void this.#run(run);
+      return;
+    }
+    send({ waybill: "skipped", id: run.id });
+    this.#pending.shift();
+    this.#advance({ waybill: "step", at: now });
+  }
+
+  async #run({ invocation, trace, control }: Pending): Promise<void> {
+    this.#current = control;
+    this.#timeoutMs = invocation.wire.timeoutMs;
+    const { source, origin } = invocation;
+    if (origin.route) this.#leftovers.begin();
+    const settlement = await withContext(extract(trace ?? {}), () => this.#runner.runHandler(invocation, control));
+    if (origin.route && settlement.outcome === "acknowledged") {
+      await this.#leftovers.wait(source, (this.#startedAt + (this.#timeoutMs || Infinity) - performance.now()) / 2);
+    }
+    void this.#end(control, settlement);
+  }
+
   async #end(control: Control, settlement: Settlement): Promise<void> {
     if (this.#current !== control) return;
     this.#current = undefined;
     control.hasFailed = settlement.outcome !== "acknowledged";
     this.#count++;
-    const durationMs = Math.floor(performance.now() - this.#startedAt);
+    const at = performance.now();
+    const step: Step = {
+      waybill: "step",
+      at,
+      ended: (this.#pending[0] as Pending).id,
+      durationMs: at - this.#startedAt,
+    };
     const followsExit = settlement.outcome === "failed" && (await this.#exits.hasRecentExit());
-    const ending = settlement === acknowledged ? undefined : { settlement, followsExit };
-    send({ waybill: "ended", durationMs, ending, retireReason: this.#retireReason() });
+    if (settlement !== acknowledged) step.ending = { settlement, followsExit };
+    const retireReason = this.#retireReason();
+    if (retireReason) step.retireReason = retireReason;
+    this.#isRetired = retireReason !== undefined;
+    this.#pending.shift();
+    this.#advance(step);
   }
 
   #retireReason(): string | undefined {
@@ -136,8 +194,8 @@ export default async function serve(options: ProcessOptions): Promise<string | u
   const closed = Promise.withResolvers<void>();
   process.on("uncaughtException", (error) => server.onUncaughtException(error));
   process.on("message", (message: ParentMessage | null) => {
-    if (message?.waybill === "run") void server.run(message);
-    else if (message?.waybill === "abort") server.abort(message.kind, message.message);
+    if (message?.waybill === "run") server.add(message.requests);
+    else if (message?.waybill === "abort") server.abort(message.id, message.kind, message.message);
     else if (message?.waybill === "close") closed.resolve();
   });
   send({ waybill: "ready" });

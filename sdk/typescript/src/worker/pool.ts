@@ -9,10 +9,11 @@ import { WaybillError } from "../wire/errors.js";
 import { splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { maxTimerMs } from "../wire/validate.js";
-import { HandlerProcess, type ProcessOptions, type ProcessOwner } from "./handler-process.js";
+import { type Ending, HandlerProcess, type ProcessOptions, type ProcessOwner } from "./handler-process.js";
 import { groupsOf, type Handlers, limitsOf } from "./placement.js";
 import { requeueIfStopping } from "./shutdown.js";
 
+const notRun: Ending = { settlement: declined, followsExit: false };
 const [minBackoffMs, maxBackoffMs] = [1000, 30_000];
 
 export interface PoolOptions extends Omit<ProcessOptions, "sources" | "forwardsSpans"> {
@@ -23,12 +24,11 @@ export interface PoolOptions extends Omit<ProcessOptions, "sources" | "forwardsS
 
 /** Keeps a number of interchangeable processes running. */
 class ProcessGroup {
-  /** Counts only the ready processes, so that messages wait in the mesh while a replacement runs its set-up hooks. */
+  /** Counts only the room in ready processes, so that messages wait in the mesh while a replacement runs its set-up hooks. */
   readonly capacity: Capacity;
   /** Resolves when every process is ready, and rejects if one cannot start. */
   readonly started: Promise<unknown>;
   readonly #processes = new Set<HandlerProcess>();
-  #idle: HandlerProcess[] = [];
   readonly #closing = new AbortController();
   readonly #keepers: Promise<void>[] = [];
   #failing = 0;
@@ -47,25 +47,28 @@ class ProcessGroup {
     return this.#failing === this.capacity.size;
   }
 
-  /** Returns an idle process, unless one has died since the capacity admitted the delivery. */
-  acquire(): HandlerProcess | undefined {
-    if (!this.#idle.at(-1)?.isUsable) this.#recount();
-    return this.#idle.pop();
+  /** Returns the least busy process with room, unless one has lost it since the capacity admitted the delivery. */
+  select(): HandlerProcess | undefined {
+    let best: HandlerProcess | undefined;
+    for (const child of this.#processes) {
+      const { size, capacity } = child.backlog;
+      if (!child.isUsable || size === capacity) continue;
+      if (size === 0) return child;
+      if (!best || size < best.backlog.size) best = child;
+    }
+    return best;
   }
 
-  release(child: HandlerProcess): void {
-    if (child.isUsable) this.#idle.push(child);
-    else this.#recount();
+  /** Updates the capacity. Call it after each run, which can change the room in its process. */
+  recount(): void {
+    let slots = 0;
+    for (const { isUsable, backlog } of this.#processes) slots += isUsable ? backlog.capacity : backlog.size;
+    this.capacity.setAvailable(slots);
   }
 
   async close(): Promise<void> {
     this.#closing.abort();
     await Promise.all([...[...this.#processes].map((child) => child.retire()), ...this.#keepers]);
-  }
-
-  #recount(): void {
-    this.#idle = this.#idle.filter((child) => child.isUsable);
-    this.capacity.setAvailable([...this.#processes].filter((child) => child.isUsable).length);
   }
 
   /** Starts a process, and replaces it whenever it exits. It calls one of its arguments after the first start. */
@@ -87,13 +90,12 @@ class ProcessGroup {
         loadTimeoutMs = Math.max(this.options.minLoadTimeoutMs, 4 * loadMs);
         if (backoffMs > 0) this.#failing--;
         backoffMs = 0;
-        this.#idle.push(child);
-        this.#recount();
+        this.recount();
         onReady();
       }
       const cause = await child.ended;
       this.#processes.delete(child);
-      this.#recount();
+      this.recount();
       if (isReady || signal.aborted) continue;
       const failure = splitStack(timeout ?? cause);
       this.owner.log.error("failed to start a handler process", failure);
@@ -106,7 +108,7 @@ class ProcessGroup {
   }
 }
 
-/** Runs one handler per process, so that blocking, crashing or being killed affects no other message. */
+/** Runs one handler at a time in each process, so that blocking, crashing or being killed affects no other message. */
 export class ProcessPool implements Executor {
   readonly isIsolated = true;
   readonly #groups: ProcessGroup[];
@@ -144,10 +146,8 @@ export class ProcessPool implements Executor {
 
   async run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Settlement> {
     const group = this.#groupOf(invocation.source);
-    const child = group.acquire();
-    if (!child) return declined;
-    const { settlement, followsExit } = await child.run(invocation, control, suspendTimeout);
-    group.release(child);
+    const { settlement, followsExit } = await (group.select()?.run(invocation, control, suspendTimeout) ?? notRun);
+    group.recount();
     if (settlement.outcome !== "failed" || control.abort.reason) return settlement;
     return requeueIfStopping(settlement, followsExit, this.stopping);
   }

@@ -1,6 +1,7 @@
 // Reads the stacks of running handlers. This is the only module that depends on how V8 builds stack traces.
 
 import * as v8 from "node:v8";
+import { isNode } from "./runtime.js";
 
 const maxFrames = 50;
 const maxAwaits = 4096;
@@ -9,7 +10,7 @@ const maxStacks = 3;
 const microtaskRunner = "node:internal/process/task_queues";
 
 /** Whether the runtime has the promise hooks and the inspector that reveal a handler's stack. */
-export const hasStacks = !process.versions.bun && !process.versions.deno;
+export const hasStacks = isNode;
 
 /** Returns the frames below the latest call of top, innermost first. */
 export function framesBelow(top: () => unknown): string[] {

@@ -1,14 +1,18 @@
 // The form in which a worker passes an invocation to a handler process. It has no field names, because
-// they would be most of the JSON for a small message.
+// they would be most of the bytes for a small message.
 
 import type { Invocation } from "../client/invoke.js";
+import { isNode } from "./runtime.js";
+
+/** The format of a process's channel. Bun and Deno cannot send Tinypool's own messages in the binary one. */
+export const serialization = isNode ? "advanced" : "json";
 
 export type Task = ReturnType<typeof encodeTask>;
 
 export function encodeTask({ source, origin, wire, maxPayload }: Invocation) {
   return [
     [source, origin.route ?? "", wire.execution ?? ""],
-    [wire.id, wire.group, wire.priority, wire.headers, wire.data.toString("base64")],
+    [wire.id, wire.group, wire.priority, wire.headers, serialization === "json" ? wire.data.toBase64() : wire.data],
     [wire.token, wire.attempt, wire.generation, wire.keepsResult === true, wire.joinRoute ?? ""],
     [wire.maxRetries, wire.timeoutMs, wire.payloadLimit ?? 0, maxPayload],
   ] as const;
@@ -31,7 +35,7 @@ export function decodeTask([queue, message, delivery, limits]: Task): Invocation
     priority,
     group,
     headers,
-    data: Buffer.from(data, "base64"),
+    data: typeof data === "string" ? Buffer.from(data, "base64") : data,
     isUnsampled: false,
     isFifo: false,
     isTraced: false,
