@@ -234,6 +234,11 @@ test("invalid flags and modules are refused", () => {
     [[module, "--in-process", "--max-runs", "1"], 2, /omit --in-process/],
     [[module, "--kill-after", "5"], 2, /seconds from 0 to 4/],
     [[fileURLToPath(new URL("fake.js", import.meta.url))], 1, /exports no app/],
+    [
+      [module, "--concurrency", "1", "--max-memory", "1"],
+      1,
+      /INVALID_ARGS.*use \d+ MiB: raise --max-memory, which is 1 /,
+    ],
     [["missing.js"], 1, /does not exist/],
     [[fileURLToPath(new URL("../../README.md", import.meta.url))], 1, /compile the module to JavaScript/],
   ] as const) {

@@ -3,7 +3,7 @@
 import type { App } from "../application/app.js";
 import { acknowledged, LazyAbort, settlementOf } from "../client/delivery.js";
 import type { Control, Invocation } from "../client/invoke.js";
-import type { HandlerAbortError } from "../wire/errors.js";
+import { type HandlerAbortError, invalidArgs } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { extract, flushSpans, withContext } from "../wire/tracing.js";
@@ -179,12 +179,23 @@ class TaskServer {
   }
 }
 
+/** Refuses a limit that would replace the process after every run. */
+function checkSetupMemory({ maxMemory = Infinity }: ProcessOptions): void {
+  const used = process.memoryUsage.rss();
+  if (used <= maxMemory) return;
+  const [usedMiB, maxMiB] = [Math.ceil(used / 2 ** 20), Math.floor(maxMemory / 2 ** 20)];
+  throw invalidArgs(
+    `the app and its set-up hooks alone use ${usedMiB} MiB: raise --max-memory, which is ${maxMiB} MiB`,
+  );
+}
+
 /** Loads the app, and runs its handlers until the parent closes this process. It returns why it could not start. */
 export default async function serve(options: ProcessOptions): Promise<string | undefined> {
   let app: App;
   try {
     app = await loadApp(options.path);
     await runSetupHooks(app, options.sources);
+    checkSetupMemory(options);
   } catch (error) {
     isExiting = true;
     return failureText(error);
