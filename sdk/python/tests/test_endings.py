@@ -11,6 +11,7 @@ from unittest import mock
 import waybill
 from waybill import Results, RunEnd, WaybillError, testing
 from waybill._client._follow_ups import FollowUps
+from waybill._wire._errors import Incompatible
 from waybill._wire._frames import VERSION, encode_follow_up
 
 PICKLE = SimpleNamespace(encode=lambda value, _: pickle.dumps(value), decode=lambda data, _: pickle.loads(data))
@@ -68,6 +69,24 @@ class EndingsTest(unittest.TestCase):
         self.assertEqual(finished._run(waybill.Delivery(payload)), b'"E/failed/2/c"')
         for job in finished, waybill.App("b", codec=PICKLE).job()(finished.__wrapped__):
             self.assertEqual(testing.call(job, end=RunEnd("E", "succeeded", 1)).result, "E/succeeded/1/")
+
+    def test_end_job_receives_bound_arguments_with_any_codec(self):
+        def ended(end: RunEnd, note: str) -> None:
+            received.append((end.id, note))
+
+        for options in {}, {"codec": PICKLE}:
+            job, received = waybill.App("b", **options).job()(ended), []
+            report = {"id": "E", "outcome": "failed", "sequence": 1, "args": json.loads(job.bind("e30=").data)}
+            job._run(waybill.Delivery(json.dumps(report).encode()))
+            self.assertEqual(received, [("E", "e30=")])
+
+    def test_string_arguments_of_end_job_are_not_decoded_as_base64(self):
+        def ended(end: RunEnd, note: str) -> None: ...
+
+        job = waybill.App("b").job()(ended)
+        for text in base64.b64encode(b'{"note":"n"}').decode(), "not base64":
+            report = json.dumps({"id": "E", "outcome": "failed", "sequence": 1, "args": text}).encode()
+            self.assertRaisesRegex(Incompatible, "Input should be an object", job._run, waybill.Delivery(report))
 
     def test_start_is_inserted_in_transaction(self):
         starter = ask.using(execution="E", final=answer.bind(1), on_end=finished.using(priority=2), resumable=60)

@@ -146,7 +146,7 @@ def test_subprocess_that_is_signalled_before_worker_costs_no_attempt(worker, sta
     arguments = "models", "--concurrency=1", "--only=convert", mode
     program = worker(*arguments)
     handle = models.convert.enqueue("test -e killed || { touch killed; kill $$; }")
-    program.expect("handler failed")
+    program.expect("function=models.convert message_id=")
     program.terminate()
     assert (program.wait(TIMEOUT), handle.status().state) == (0, "ready")
     worker(*arguments)

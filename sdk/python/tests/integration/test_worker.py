@@ -75,7 +75,7 @@ def test_failure_affects_only_its_own_message(worker):
     assert death(jobs.crash.enqueue(1, hard=False)).error == "SystemExit: 1"
     failed = death(jobs.fail.enqueue("error"))
     assert (failed.reason, failed.error, "Traceback" in failed.stack) == ("failed", "ValueError: no luck", True)
-    program.expect("handler failed: function=jobs.fail ")
+    program.expect("message is dead-lettered: function=jobs.fail ")
     assert death(jobs.fail.enqueue("reject")).reason == "rejected"
     snoozed = jobs.fail.enqueue("snooze")
     until(lambda: snoozed.status().state == "delayed")
