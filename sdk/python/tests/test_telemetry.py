@@ -34,11 +34,16 @@ class TelemetryTest(unittest.TestCase):
         with self.assertRaisesRegex(waybill.WaybillError, "use http/protobuf or grpc"):
             self.export(ENDPOINT | {"OTEL_EXPORTER_OTLP_PROTOCOL": "http/json"})
 
-    def test_hung_collector_delays_only_one_run(self):
-        responds = threading.Event()
+    def test_flush_returns_although_collector_hangs(self):
+        exporting, responds = threading.Event(), threading.Event()
         self.addCleanup(responds.set)
-        flusher = _telemetry.Flusher(responds.wait)
-        with mock.patch("concurrent.futures.wait") as wait:
-            for _ in range(5):
-                flusher.flush()
-        self.assertEqual(wait.call_count, 1)
+        _telemetry.Flusher(lambda: exporting.set() or responds.wait()).flush(0.01)
+        self.assertTrue(exporting.wait(60))
+
+    def test_failed_export_does_not_prevent_next_one(self):
+        force_flush = mock.Mock(side_effect=[OSError, True])
+        flusher = _telemetry.Flusher(force_flush)
+        with self.assertLogs("waybill", "ERROR"):
+            flusher.flush(60)
+        flusher.flush(60)
+        self.assertEqual(force_flush.call_count, 2)

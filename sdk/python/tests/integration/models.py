@@ -1,7 +1,9 @@
 """The application of test_handlers.py. The tests control it through files in the directory that STATE names."""
 
 import asyncio
+import atexit
 import logging
+import multiprocessing
 import os
 import re
 import subprocess
@@ -23,9 +25,11 @@ if os.environ.get("OWN_PROVIDER"):
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
-    provider = TracerProvider(resource=Resource.create({"service.name": "own"}))
+    provider = TracerProvider(resource=Resource.create({"service.name": "own"}), shutdown_on_exit=False)
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     trace.set_tracer_provider(provider)
+    if multiprocessing.current_process().name == "MainProcess":  # a handler process must need no exit handler
+        atexit.register(provider.shutdown)
 
 
 def load_model() -> int:

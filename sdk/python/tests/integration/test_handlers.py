@@ -141,6 +141,23 @@ def test_spans_are_exported_although_next_handler_is_killed(worker, collector, m
     assert [part.attributes[0].key for part in (inner, *inner.events, *inner.links)] == ["rows", "row", "kind"]
 
 
+def test_own_provider_is_flushed_only_before_exit_or_kill(worker, collector):
+    def count_exported():
+        return sum(span.name == "inner" for _, span in collector.spans)
+
+    endpoint = f"http://127.0.0.1:{collector.server_port}"
+    variables = {"OWN_PROVIDER": "1", "OTEL_EXPORTER_OTLP_ENDPOINT": endpoint, "OTEL_BSP_SCHEDULE_DELAY": "600000"}
+    worker("models", "--concurrency=1", "--only=plain,sleeps", "--max-runs=4", **variables)
+    run_plain = models.plain.using(headers=TRACED).enqueue
+    (pid,) = {run_plain().result(TIMEOUT) for _ in range(3)}
+    assert count_exported() == 0
+    assert [run_plain().result(TIMEOUT) == pid for _ in range(2)] == [True, False]
+    assert count_exported() == 4
+    assert death(models.sleeps.enqueue()).reason == "timeout"
+    run_plain().result(TIMEOUT)  # follows the kill
+    assert count_exported() == 5
+
+
 @both_modes
 def test_subprocess_that_is_signalled_before_worker_costs_no_attempt(worker, state, mode):
     arguments = "models", "--concurrency=1", "--only=convert", mode

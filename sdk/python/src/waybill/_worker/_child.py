@@ -35,14 +35,20 @@ _EXIT_TIMEOUT = 5
 _FAILOVER_TIMEOUT = 25
 _CONNECT_PAUSE = 0.25
 
-NUMBER, STARTED_AT, ENDED_AT, PID = range(4)
-"""The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
+NUMBER, STARTED_AT, ENDED_AT, PID, BUFFERS_SPANS = SHARED_FIELDS = range(5)
+"""The indexes of the shared array that describes a process and its latest run.
+
+`monotonic` is the same in all processes.
+"""
 
 READY = "ready"
 """The control message of a process that has loaded the application."""
 
 SEND_STACK = "stack"
 """The control message that requests the stack of the running handler."""
+
+FLUSH = "flush"
+"""The control message that requests an export of the spans in the application's own provider."""
 
 
 class Target(NamedTuple):
@@ -108,7 +114,10 @@ class _Child:
                 _setup.load(hook, self._await)
         provider = _telemetry.provider_of(app)  # a hook may have installed it
         if force_flush := getattr(provider, "force_flush", None):
-            self._flusher = _telemetry.Flusher(force_flush)
+            flusher = self._flusher = _telemetry.Flusher(force_flush)
+            # Native code that holds the GIL may still run signal handlers, as a regular expression does.
+            signal.signal(_telemetry.flush_signal(), lambda *_: flusher.flush())
+            self._latest[BUFFERS_SPANS] = True
         elif target.forwards_spans and not provider:
             from waybill._worker import _spans  # needs the OpenTelemetry SDK
 
@@ -121,14 +130,21 @@ class _Child:
                 if message == SEND_STACK:
                     stack = _stacks.capture(self._thread_id, self._task) if self._current else ""
                     self._stacks.sendall(stack.encode(errors="replace") + _stack_probe.END)
+                elif message == FLUSH:
+                    self._flush_spans(0)
                 else:
                     self._cancelled = message
                     self._apply_cancellation()
             threading.Timer(_EXIT_TIMEOUT, os.killpg, (0, signal.SIGKILL)).start()
-            atexit._run_exitfuncs()  # for example to export spans
+            self._flush_spans(_telemetry.FLUSH_TIMEOUT)
+            atexit._run_exitfuncs()
             _files.close_all()
         finally:
             os.killpg(0, signal.SIGKILL)
+
+    def _flush_spans(self, timeout: float) -> None:
+        if self._flusher:
+            self._flusher.flush(timeout)
 
     def _apply_cancellation(self) -> None:
         current, cancelled = self._current, self._cancelled
@@ -151,8 +167,6 @@ class _Child:
             while True:
                 reply = contextvars.copy_context().run(self._run_next, requests)
                 self._runs.sendall(_messages.encode(reply))
-                if self._flusher:
-                    self._flusher.flush()
 
     def _run_next(self, requests: BinaryIO) -> _messages.Reply:
         number, label, delivery, trace = _messages.read_request(requests)

@@ -26,7 +26,7 @@ from waybill._wire._failure import Failure, severity
 from waybill._worker import _child, _messages
 from waybill._worker._child import Target
 from waybill._worker._stack_probe import StackProbe
-from waybill._worker._telemetry import SpanSink
+from waybill._worker._telemetry import FLUSH_TIMEOUT, SpanSink, flush_signal
 
 _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
@@ -74,7 +74,7 @@ class Process:
         self._received = bytearray()
         self._sending = threading.Lock()
         context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
-        self._latest = context.RawArray("d", 4)
+        self._latest = context.RawArray("d", len(_child.SHARED_FIELDS))
         (self._socket, runs), (self._control, control) = socket.socketpair(), context.Pipe()
         self._socket.setblocking(False)
         self._stacks, stacks = socket.socketpair()
@@ -154,7 +154,17 @@ class Process:
         """Pass on the running handler's cancellation once its stack is known, and kill it unless it ends in time."""
         if self._current and (reason := self._current.run.argument._reason) and not self._killer and not self._probe:
             self._send((self._runs, reason))
-            self._killer = self._io.loop.call_later(self._limits.kill_after, self._kill_handler, self._current, reason)
+            delay, step = self._limits.kill_after, self._kill_handler
+            if self._latest[_child.BUFFERS_SPANS]:
+                delay, step = delay - FLUSH_TIMEOUT, self._flush_before_kill
+            self._killer = self._io.loop.call_later(delay, step, self._current, reason)
+
+    def _flush_before_kill(self, current: _Current, reason: str) -> None:
+        self._send(_child.FLUSH)
+        if pid := int(self._latest[_child.PID]):
+            with contextlib.suppress(OSError):
+                os.kill(pid, flush_signal())
+        self._killer = self._io.loop.call_later(FLUSH_TIMEOUT, self._kill_handler, current, reason)
 
     def _kill_handler(self, current: _Current, reason: str) -> None:
         fields = current.run.log_fields()

@@ -1,8 +1,10 @@
 """Tracing from the standard OTEL_ variables. This module works without the OpenTelemetry SDK."""
 
-import concurrent.futures
 import importlib.metadata
 import os
+import queue
+import signal
+import threading
 from collections.abc import Callable
 
 from opentelemetry import trace
@@ -15,7 +17,9 @@ SpanSink = Callable[[bytes], None]
 """Receives an encoded span of a handler process."""
 
 _OTLP_EXPORTERS = {"http/protobuf": "otlp_proto_http", "grpc": "otlp_proto_grpc"}
-_FLUSH_TIMEOUT = 1
+
+FLUSH_TIMEOUT = 1
+"""The seconds that a handler process has to export its spans before it ends."""
 
 
 def provider_of(app: App) -> trace.TracerProvider | None:
@@ -68,18 +72,31 @@ def _package_of(exporter: str) -> str:
     return "opentelemetry-sdk" if exporter == "console" else f"opentelemetry-exporter-{exporter.replace('_', '-')}"
 
 
+def flush_signal() -> int:
+    """Return the signal that makes a handler wait for an export. macOS has no real-time signals."""
+    return signal.SIGRTMIN + 8 if hasattr(signal, "SIGRTMIN") else signal.SIGURG
+
+
 class Flusher:
-    """Exports the spans in the application's own provider between runs, because the next handler may be killed."""
+    """Exports the spans in the application's own provider before a handler process exits or is killed."""
 
     def __init__(self, force_flush: Callable[[], object]) -> None:
         self._force_flush = force_flush
-        self._thread = concurrent.futures.ThreadPoolExecutor(1, "waybill-flush")  # the SDK ignores a flush's timeout
-        self._latest: concurrent.futures.Future[object] | None = None
+        self._requests: queue.SimpleQueue[threading.Lock] = queue.SimpleQueue()
+        # The OpenTelemetry SDK ignores the timeout of a flush, so the export needs a thread of its own.
+        threading.Thread(target=self._serve, name="waybill-flush", daemon=True).start()
 
-    def flush(self) -> None:
-        """Wait up to 1 s for an export. While an earlier one is unfinished, it does not wait for the collector."""
-        if self._latest is None or self._latest.done():
-            self._latest = self._thread.submit(self._force_flush)
-            concurrent.futures.wait([self._latest], _FLUSH_TIMEOUT)
-        elif self._latest.running():
-            self._latest = self._thread.submit(self._force_flush)
+    def flush(self, timeout: float = FLUSH_TIMEOUT) -> None:
+        """Start an export, and wait up to `timeout` seconds for it. A signal handler can call this method."""
+        done = threading.Lock()
+        done.acquire()
+        self._requests.put(done)
+        done.acquire(timeout=timeout)
+
+    def _serve(self) -> None:
+        while done := self._requests.get():
+            try:
+                self._force_flush()
+            except Exception:
+                log.exception("failed to export the spans of a handler process")
+            done.release()
