@@ -28,6 +28,8 @@ from waybill.django._results import Reference
 PAYLOAD = dict[str, Any]
 """The annotation of every payload and result. Django permits only JSON values, whatever a task's annotations are."""
 
+_MAX_KEPT_ARGUMENTS_BYTES = 1 << 10
+
 
 @contextlib.contextmanager
 def close_connections(invocation: Invocation) -> Iterator[None]:
@@ -59,7 +61,10 @@ def _release_connections() -> None:
 
 
 class TaskHandler(JobHandler[..., Any, Any]):
-    """The job of one task. Its result has the `return_value` and, if they fit, the `arguments`."""
+    """The job of one task. Its result has the `return_value`, and either the `arguments` or the `priority`.
+
+    The mesh deletes the payload of a task that has succeeded. The result keeps a copy only of small arguments.
+    """
 
     def __init__(self, app: App, backend: str, task: Task[..., Any], queue: str) -> None:
         function = self._call_async if inspect.iscoroutinefunction(task.func) else self._call
@@ -72,7 +77,9 @@ class TaskHandler(JobHandler[..., Any, Any]):
         return PAYLOAD, PAYLOAD
 
     def _decode(self, data: bytes) -> Any:
-        return {"arguments": self._parameters.match(Arguments.from_payload(super()._decode(data)))}
+        arguments = self._parameters.match(Arguments.from_payload(super()._decode(data)))
+        arguments.size = len(data)
+        return {"arguments": arguments}
 
     def _encode_result(self, result: Any) -> bytes | Unencodable:
         data = super()._encode_result(result)
@@ -120,6 +127,8 @@ class _Attempt:
             vars(error)[IS_FINAL] = True  # another attempt would repeat the task's effects, and fail again
             raise
         self._result._update(_return_value=value)
+        if self._arguments.size > _MAX_KEPT_ARGUMENTS_BYTES:
+            return {"return_value": through_json(value), "priority": self._arguments.priority}
         return {"return_value": through_json(value), "arguments": self._arguments.to_payload()}
 
     def __enter__(self) -> Self:

@@ -64,6 +64,8 @@ class Reference:
     task: Task[..., Any]
     queue: str
     message_id: str
+    priority: int | None = None
+    """The task's priority, for a result without arguments."""
 
     @classmethod
     def parse(cls, backend: str, result_id: str, tasks: Mapping[str, Task[..., Any]]) -> Reference | None:
@@ -78,7 +80,7 @@ class Reference:
         """Return a result with the status READY."""
         task, message_id = self.task, uuid.UUID(self.message_id)
         with contextlib.suppress(InvalidTask):  # the producer's version may have had other queues
-            priority = arguments.priority if arguments else None
+            priority = arguments.priority if arguments else self.priority
             task = task.using(backend=self.backend, queue_name=self.queue, priority=priority)
         call: dict[str, Any] = {"args": arguments and arguments.args, "kwargs": arguments and arguments.kwargs}
         return Result(
@@ -101,7 +103,7 @@ class Reference:
         payload = json.loads(status.payload) if status.payload else output.get("arguments")
         arguments = Arguments.from_payload(payload) if isinstance(payload, dict) else None
         has_run = status.state in ("running", "succeeded", "dead") and status.reason != "incompatible"
-        result = self.new_result(
+        result = dataclasses.replace(self, priority=output.get("priority")).new_result(
             arguments, status.attempt if has_run else status.attempt - 1, _local(status.started_at)
         )
         result._update(
