@@ -25,7 +25,7 @@ from pydantic import AfterValidator, BaseModel, Field
 
 import waybill
 from waybill import testing
-from waybill._application import _pydantic
+from waybill._application import _codec, _pydantic
 from waybill._wire._errors import Incompatible
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
@@ -130,6 +130,33 @@ class Patch(BaseModel):
 class Event(BaseModel):
     id: UUID = Field(default_factory=uuid4)
     patch: Patch = Patch()
+
+
+class Lenient(BaseModel):
+    text: str = Field(exclude=True, default="")
+
+    def __eq__(self, other):
+        return True
+
+    __hash__ = None
+
+
+@dataclasses.dataclass
+class LenientRecord:
+    item: Any
+
+    def __eq__(self, other):
+        return True
+
+    __hash__ = None
+
+
+@dataclasses.dataclass
+class Row:
+    id: UUID
+    at: datetime
+    price: float
+    level: Level | None = None
 
 
 class Level(enum.IntEnum):
@@ -254,6 +281,10 @@ class SenderTest(unittest.TestCase):
             (OpenScan, OpenScan(data=b"", more=math.inf), "v.more"),
             (set[Note], {Note(NOON)}, "v.0.tag"),
             (Annotated[int, AfterValidator(lambda n: n + 1)], 1, "v"),
+            (Annotated[datetime, AfterValidator(lambda at: at.astimezone(ZoneInfo("Asia/Tokyo")))], NOON, "v"),
+            (list[Lenient], [Lenient(text="s3cret")], "v.0.text"),
+            (list[LenientRecord], [LenientRecord(NOON)], "v.0.item"),
+            (list[Note], [Note(NOON)], "v.0.tag"),
         ]:
             with self.subTest(annotation=annotation, path=path):
                 with self.assertRaisesRegex(
@@ -261,6 +292,41 @@ class SenderTest(unittest.TestCase):
                 ) as caught:
                     declare_echo(annotation).message("E", value)
                 self.assertNotIn("s3cret", str(caught.exception))
+
+    def test_later_subclass_cannot_hide_lost_field(self):
+        class Base(BaseModel):
+            id: int
+
+        echo = declare_echo(Base)
+        echo.message("E", Base(id=1))
+
+        class Derived(Base):
+            name: str
+            __hash__ = None
+
+            def __eq__(self, other):
+                return self.id == other.id
+
+        self.assertRaisesRegex(waybill.WaybillError, "v.name: ", echo.message, "E", Derived(id=1, name="n"))
+
+    def test_common_records_are_not_walked(self):
+        record = {"id": "4e123-1234567890123456", "price": 0.1234567890123456, "tags": ["a"], "more": {"b": None}}
+        for annotation, value in [
+            (Any, [record, 2**64]),
+            (list[dict], [record]),
+            (list[Row], [Row(UUID(int=1), NOON, 1.5, Level.LOW)]),
+            (list[Patch], [Patch(name="Ann")]),
+            (list[Pet], [Cat(data=b"\xff")]),
+            (Box[Annotated[str, AfterValidator(str.strip)]], Box(item="a")),
+        ]:
+            with (
+                self.subTest(annotation=annotation),
+                mock.patch("waybill._application._codec.check_equal", side_effect=AssertionError),
+                mock.patch("waybill._application._pydantic._unset_fields", side_effect=AssertionError),
+                mock.patch("waybill._application._core_schema._check_finite", side_effect=AssertionError),
+                mock.patch("waybill._application._core_schema._check_float", side_effect=AssertionError),
+            ):
+                self.assertEqual(testing.call(declare_echo(annotation), value).result, value)
 
     def test_result_that_would_change_is_refused_with_its_path(self):
         job = waybill.App("test").job(name="f")(lambda: {"total": Decimal(1)})
@@ -283,7 +349,14 @@ class ReceiverTest(unittest.TestCase):
             (float, "9007199254740993", "v"),
             (float, "9" * 400, "v"),
             (float, "1e999", "v"),
+            (float | None, "\n-9007199254740993", "v"),
             (Any, "[1e999]", "v.0"),
+            (Any, "[0, -1.5E+0999\t]", "v.1"),
+            (Any, "9" * 250 + "e99", "v"),
+            (dict, '{"a": %s.0}' % ("9" * 400), "v.a"),
+            (OpenScan, '{"data": "", "more": 1e999}', "v.more"),
+            (pydantic.Json[float], '"9007199254740993"', "v"),
+            (Annotated[float, pydantic.BeforeValidator(int)], '"9007199254740993"', "v"),
             (Decimal, "0.12345678901234567890123", "v"),
             (bytes, '"s3cret"', "v"),
             (bytes, '"-_8="', "v"),
@@ -311,6 +384,10 @@ class ReceiverTest(unittest.TestCase):
             (timedelta, '"PT1.0000019S"', "PT1.000001S"),
         ]:
             self.assertEqual(json.loads(receive(annotation, f'{{"v": {text}}}')), value)
+
+    def test_result_that_is_one_inexact_number_is_refused(self):
+        for annotation, text in (float, b"9007199254740993"), (Any, b"1e999"), (Any, b"-Infinity"), (Any, b"NaN"):
+            self.assertRaisesRegex(waybill.WaybillError, "Input should", declare_echo(annotation)._decode_result, text)
 
     def test_only_malformed_payload_is_rejected(self):
         for payload in "{", "[1]", '"v"', '{"v": NaN}', '{"v": 1} 2':
@@ -456,3 +533,20 @@ class GeneratedTest(unittest.TestCase):
             self.assertEqual(testing.call(declare_echo(annotation), value).result, value)
         except waybill.WaybillError as error:
             self.assertRegex(str(error), "nothing was sent: v[.:]")
+
+    @generated
+    def test_omitted_checks_change_nothing(self, data):
+        def exchange():
+            codec = _codec.JSONCodec()
+            try:
+                text = _codec.encode_exactly(codec, value, annotation)
+                return text, repr(codec.decode(text, annotation))
+            except ValueError as error:
+                return str(error)
+
+        (own, values), (other, _) = data.draw(shapes()), data.draw(shapes())
+        annotation = data.draw(st.sampled_from([Any, own, other | own, float | own, own | float, float | Any]))
+        value = data.draw(values | st.floats() | st.integers())
+        got = exchange()
+        with mock.patch("waybill._application._traits._KNOWN", frozenset()):
+            self.assertEqual(got, exchange())

@@ -79,6 +79,8 @@ class JSONCodec:
 
 def encode_exactly(codec: Codec, value: Any, annotation: Any) -> bytes:
     """Encode a value. Raises the codec's error, or ValueError with a field's path, unless it would arrive equal."""
+    if type(codec) is JSONCodec and (data := codec._converter(annotation).encode_if_equal(value)):
+        return refuse_reference(data)
     data = refuse_reference(codec.encode(value, annotation))
     check_equal(value, codec.decode(data, annotation))
     return data

@@ -11,12 +11,13 @@ import json
 import typing
 from collections.abc import Callable, Collection, Mapping
 from datetime import date
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import pydantic
 from pydantic.fields import FieldInfo
 
-from waybill._application._values import FieldError, check_equal, is_flat, parts_of
+from waybill._application._traits import Traits
+from waybill._application._values import SCALARS, FieldError, check_equal, is_flat, parts_of
 from waybill._wire._concurrency import log
 
 _MAX_FAULTS = 5
@@ -44,6 +45,25 @@ class Converter:
         validators, dump = (_compile_exact if _supports_exact() else _compile_public)(adapter, modes)
         self._validators = validators
         self._dump = functools.partial(dump, by_alias=True, round_trip=True, warnings=False)
+        self._traits = Traits(adapter.core_schema) if _supports_exact() else None
+        fields = (
+            [field for model in self._traits.models for field in model.model_fields.values()] if self._traits else []
+        )
+        omissions = {_may_omit(field) for field in fields if not field.is_required()}
+        self._omits_some_defaults, self._omits_all_defaults = True in omissions, omissions == {True}
+
+    def encode_if_equal(self, value: Any) -> bytes | None:
+        """Return the output of `encode` if `==` proves that it arrives equal. Otherwise `check_equal` must decide."""
+        if not self._traits or not self._traits.has_exact_equality():
+            return None
+        with contextlib.suppress(Exception):
+            if self._omits_some_defaults and not self._omits_all_defaults:
+                data = self._dump(value, exclude=_unset_fields(value, only_none=False))
+            else:
+                data = self._dump(value, exclude_unset=self._omits_all_defaults)
+            if value == self.decode(data):
+                return data
+        return None
 
     def encode(self, value: Any) -> bytes:
         try:
@@ -101,26 +121,46 @@ def _unset_fields(value: Any, *, only_none: bool) -> dict[Any, Any]:
     """Return the `exclude` argument for the unset fields of all models in a value, which the receiver would fill."""
     if is_flat(value):
         return {}
-    if isinstance(value, pydantic.RootModel):
+    if not (fields := _fields_of(value.__class__)):
+        return _unset_in_parts(parts_of(value) or {}, only_none)
+    if value.__pydantic_root_model__:
         return _unset_fields(value.root, only_none=only_none)
-    parts = parts_of(value) or {}
-    unset: dict[Any, Any] = {
-        key: inner for key, part in parts.items() if (inner := _unset_fields(part, only_none=only_none))
-    }
-    if isinstance(value, pydantic.BaseModel):
-        fields = type(value).model_fields
-        for name in fields.keys() - value.model_fields_set:
-            if _is_default(parts[name], fields[name]) and (parts[name] is None or not only_none):
-                unset[name] = True
+    parts = {name: getattr(value, name, None) for name in fields.names} | (value.model_extra or {})
+    unset = _unset_in_parts(parts, only_none)
+    for name in fields.omittable.keys() - value.model_fields_set:
+        field, part = fields.omittable[name], parts[name]
+        if (not part if field.default_factory else part == field.default) and (part is None or not only_none):
+            unset[name] = True
     return unset
 
 
-def _is_default(value: object, field: FieldInfo) -> bool:
+def _unset_in_parts(parts: Mapping[Any, Any], only_none: bool) -> dict[Any, Any]:
+    return {
+        key: inner
+        for key, part in parts.items()
+        if type(part) not in SCALARS and (inner := _unset_fields(part, only_none=only_none))
+    }
+
+
+class _Fields(NamedTuple):
+    names: list[str]
+    omittable: dict[str, FieldInfo]
+
+
+@functools.lru_cache(maxsize=1024)
+def _fields_of(cls: Any) -> _Fields | None:
+    """Return the fields of a model, or None for any other class."""
+    if not issubclass(cls, pydantic.BaseModel):
+        return None
+    fields = cls.model_fields
+    return _Fields(list(fields), {name: field for name, field in fields.items() if _may_omit(field)})
+
+
+def _may_omit(field: FieldInfo) -> bool:
+    """Report whether every receiver can fill in a field's default."""
     if typing.get_origin(field.annotation) is Literal and len(typing.get_args(field.annotation)) == 1:
         return False  # a tag, which a receiver with other types needs
-    if field.default_factory:
-        return field.default_factory in _EMPTY_FACTORIES and not value
-    return bool(value == field.default)
+    return not field.default_factory or field.default_factory in _EMPTY_FACTORIES
 
 
 _Compiled = tuple[list[Callable[[bytes], Any]], Callable[..., bytes]]

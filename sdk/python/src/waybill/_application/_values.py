@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, time
 from typing import Any
 
-_SCALARS = frozenset((str, int, float, bool, bytes, type(None)))
+SCALARS = frozenset((str, int, float, bool, bytes, type(None)))
 _MAX_STEP_LENGTH = 64
 
 
@@ -44,8 +44,8 @@ def is_flat(value: Any) -> bool:
     """Report whether a value is a scalar, or a built-in container of scalars."""
     kind = type(value)
     if kind in (dict, list, tuple, set):
-        return _SCALARS.issuperset(map(type, value.values() if kind is dict else value))
-    return kind in _SCALARS
+        return SCALARS.issuperset(map(type, value.values() if kind is dict else value))
+    return kind in SCALARS
 
 
 def check_equal(sent: Any, received: Any) -> None:
