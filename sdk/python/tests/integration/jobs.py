@@ -68,6 +68,22 @@ def hang_with_gil(pids: Path) -> None:
     ctypes.PyDLL(None).sleep(600)
 
 
+@app.job(queue=hasty)
+def step(runs: Path, number: int, fault: str = "") -> int:
+    """Is fast enough to have successors, unless it has a fault."""
+    with runs.open("a") as file:
+        file.write(f"{number}\n")
+    if fault == "crash":
+        os.kill(os.getpid(), signal.SIGKILL)
+    if fault == "hang":
+        ctypes.PyDLL(None).sleep(600), ctypes.PyDLL(None).sleep(600)  # the request for its stack ends one sleep
+    if fault == "pause":
+        ctypes.PyDLL(None).usleep(200_000)
+    if fault == "leak":
+        leaked.append(b"x" * (300 << 20))
+    return os.getpid()
+
+
 @app.job(**once)
 def measure(text: str) -> str:
     return f"{len(text)} {text[:200_000]}"

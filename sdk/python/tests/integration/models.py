@@ -18,6 +18,7 @@ app = waybill.App("models")
 state = Path(os.environ.get("STATE", "/nonexistent"))
 once = {"result_ttl": 600, "max_retries": 1}
 hasty = app.queue("hasty", timeout=0.5, **once)
+weights = bytearray()
 
 if os.environ.get("OWN_PROVIDER"):
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -39,6 +40,8 @@ def load_model() -> int:
         time.sleep(0.02)
     if (state / "broken").exists():
         raise OSError("no weights")
+    if (state / "large").exists():
+        weights.extend(b"x" * (300 << 20))
     return os.getpid()
 
 

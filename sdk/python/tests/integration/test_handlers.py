@@ -97,6 +97,14 @@ def test_hook_that_fails_at_start_ends_worker(start, state, mode):
     assert (program.wait(TIMEOUT), handle.status().state) == (1, "ready")
 
 
+def test_hook_that_exceeds_max_memory_ends_worker(start, state):
+    (state / "large").touch()
+    handle = models.rank.enqueue()
+    program = start("waybill-worker", "models", "--concurrency=1", "--only=rank", "--max-memory=300")
+    program.expect(r"waybill-worker: INVALID_ARGS: .* set-up hook, which exceeds --max-memory \(300 MiB\)")
+    assert (program.wait(TIMEOUT), handle.status().state, len(loads(state))) == (1, "ready", 1)
+
+
 @both_modes
 def test_shutdown_does_not_wait_for_hook(start, state, mode):
     (state / "slow").touch()

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 
 import jobs
 import pytest
@@ -93,6 +94,46 @@ def test_crash_is_not_blamed_on_prefetched_jobs(worker):
     assert "exited with code 3" in death(receipts.pop(100).handle).error
     for receipt in receipts:
         receipt.handle.result(TIMEOUT)
+
+
+def enqueue_steps(runs, faults, count=600):
+    messages = [jobs.step.message(runs, number, faults.get(number, "")) for number in range(count)]
+    return [receipt.handle for receipt in jobs.app.client.publish_many(messages)]
+
+
+def assert_each_step_ran_once(runs, count=600):
+    assert sorted(map(int, runs.read_text().split())) == list(range(count))
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_killed_blocked_or_recycled_process_costs_its_successors_no_attempt(worker, tmp_path, concurrency):
+    handles = enqueue_steps(tmp_path / "runs", {150: "crash", 300: "pause", 400: "leak", 550: "hang"})
+    program = worker("jobs", f"--concurrency={concurrency}", "--kill-after=0", "--max-memory=300")
+    assert death(handles.pop(550)).reason == "timeout"
+    assert "exited with code -9" in death(handles.pop(150)).error
+    for handle in handles:
+        handle.result(TIMEOUT)  # the queue permits only one attempt
+    program.expect("replacing a handler process")
+    assert_each_step_ran_once(tmp_path / "runs")
+
+
+def test_successors_do_not_exceed_max_runs(worker, tmp_path):
+    handles = enqueue_steps(tmp_path / "runs", {})
+    worker("jobs", "--concurrency=1", "--max-runs=250")
+    assert sorted(Counter(handle.result(TIMEOUT) for handle in handles).values()) == [100, 250, 250]
+    assert_each_step_ran_once(tmp_path / "runs")
+
+
+def test_shutdown_neither_loses_nor_repeats_successors(worker, tmp_path):
+    runs = tmp_path / "runs"
+    handles, program = enqueue_steps(runs, {200: "pause"}), worker("jobs", "--concurrency=2")
+    until(lambda: runs.exists() and "\n200\n" in runs.read_text())
+    program.terminate()
+    assert program.wait(TIMEOUT) == 0
+    worker("jobs", "--concurrency=2")
+    for handle in handles:
+        handle.result(TIMEOUT)
+    assert_each_step_ran_once(runs)
 
 
 def test_large_argument_and_result_cross_processes(worker):
@@ -234,6 +275,7 @@ def test_health_reports_hung_threads(worker, tmp_path):
         (["jobs.py"], "without .py", 1),
         (["jobs", "--in-process", "--only=pid,typo"], "no job or stage 'typo'", 1),
         (["jobs", "--in-process", "--max-runs=1"], "omit --in-process", 2),
+        (["jobs", "--concurrency=1", "--max-memory=1"], r"INVALID_ARGS: .* \d+ MiB to load .* --max-memory", 1),
         (["jobs", "--concurrency=1", "--drain-timeout=-1"], "--drain-timeout: .* must not be negative", 2),
     ],
 )

@@ -46,6 +46,7 @@ _MAX_RESULT_ERROR_BYTES = 1 << 10
 _PROGRESS_INTERVAL = 0.1
 _INCOMPATIBLE_LOG_INTERVAL = 60
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
+_NOT_STARTED = Outcome("cancelled")
 _INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
 
 
@@ -221,6 +222,12 @@ class Attempt(DeliveryRun):
                 destination = _tracing.describe(f"/queue/{self.delivery.execution}/{self.delivery.route}")
             self._span = consumer.runtime.tracing.start_process(self.delivery, destination, self._flags)
         return True
+
+    def undo_begin(self) -> None:
+        if self._span:
+            _tracing.end_process(self._span, _NOT_STARTED)
+        self.has_begun, self.deadline = False, math.inf
+        self._span = self._follow_ups = self.delivery._follow_ups = self.delivery._on_progress = None
 
     def end(self, result: object, error: BaseException | None) -> None:
         self.ended_at = now = monotonic()

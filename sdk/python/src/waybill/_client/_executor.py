@@ -10,7 +10,7 @@ import queue
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from waybill._client._tracing import handler_context
 from waybill._wire._concurrency import HANDLER_DAEMON, LoopThread, Mailbox, log
@@ -20,11 +20,31 @@ from waybill._wire._errors import check_returned, invalid
 _JOIN_TIMEOUT = 1
 
 
+class SuccessorLane(Protocol):
+    """The origin of a successor, which is a run that waits inside a busy process for that process's slot."""
+
+    def promote(self, run: Any) -> None:
+        """Give a successor the slot of its predecessor. Call it before the predecessor's `on_finished`."""
+
+    def take_back(self, run: Any) -> None:
+        """Requeue a successor that will never start in its process. Call `Line.advance` afterwards."""
+
+
+class Succession(NamedTuple):
+    """The terms on which a successor is sent."""
+
+    lane: SuccessorLane
+    start_by: float
+    """The value of `monotonic` from which the process must not start the run."""
+
+
 @dataclasses.dataclass(frozen=True)
 class Remote:
     """A handler that another process runs. It receives each `Run` on the I/O thread, and must not block."""
 
     start: Callable[[Run], None]
+    send_successor: Callable[[Run, Succession], bool]
+    """Begins a run without a slot, or returns False if no busy process would start it soon."""
 
     def __call__(self, run: Run) -> None:
         self.start(run)

@@ -59,6 +59,7 @@ class Limiter[R: Run]:
     async def drain(self, timeout: float) -> int:
         """Close, wait for the running handlers, and cancel them after the timeout. Returns how many did not end."""
         self.close()
+        self._idle.clear()  # a successor can become active after the close
         if self.active and not await self._idle.wait(timeout):
             for run in list(self.active):
                 if not run.argument._reason:

@@ -1,18 +1,20 @@
 """The flow control of a worker. Except for `Lane.claim`, it runs on the I/O thread."""
 
 import asyncio
+import bisect
 import math
 from time import monotonic
 from typing import Any
 
-from waybill._client._executor import Executor
+from waybill._client._executor import Executor, Remote, Succession
 from waybill._client._holds import Holds
 from waybill._client._limiter import Limiter
 from waybill._client._tracker import DeliveryRun, Tracker
-from waybill._wire._concurrency import Tasks
+from waybill._wire._concurrency import Flag, Tasks
 from waybill._wire._options import MAX_CONCURRENCY
 
 _MAX_WAIT = 0.1  # after which a delivery that cannot start is declined
+_MAX_SUCCESSOR_WAIT = 0.02  # after which a busy process returns a delivery to its line
 _MAX_LOOP_WAIT = 1  # replaces _MAX_WAIT while other code blocks the event loop
 _SLOW_HANDLER = _MAX_WAIT / 4  # from which the surplus of several routers cannot start within _MAX_WAIT
 
@@ -32,6 +34,8 @@ class Line:
         self.waiting: set[Lane] = set()
         """The lanes whose queue is not empty."""
         self.running = 0
+        self.successors = 0
+        """The number of deliveries that wait inside busy processes."""
         self.arrivals = 0
         self.moved_at = 0.0
         """When a slot was last taken."""
@@ -45,7 +49,9 @@ class Line:
 
     def backlog(self) -> int:
         """Return the number of deliveries that wait for a slot, or 0 while a slot is unused."""
-        return sum([len(lane.queue) for lane in self.waiting]) if self.running >= self.capacity else 0
+        if self.running < self.capacity:
+            return 0
+        return self.successors + sum([len(lane.queue) for lane in self.waiting])
 
     def resize(self, capacity: int) -> None:
         self.capacity = capacity
@@ -60,8 +66,19 @@ class Line:
                 if len(lane.active) < lane.limit and (not first or lane.queue[0].position < first.queue[0].position):
                     first = lane
             if not first:
-                return
+                break
             first.start_next(now)
+        self.send_successors(now)
+
+    def send_successors(self, now: float) -> None:
+        """Pass waiting deliveries to busy processes, which would otherwise be idle for a round trip after each run."""
+        while self.has_processes and self.waiting:
+            if not min(self.waiting, key=_first_position).send_successor(now):
+                return
+
+
+def _first_position(lane: Lane) -> int:
+    return lane.queue[0].position
 
 
 class Lane(Limiter[DeliveryRun]):
@@ -83,6 +100,8 @@ class Lane(Limiter[DeliveryRun]):
         # attempt decides whether it runs.
         self._unclaimed: dict[DeliveryRun, float] = {}
         self._claimed_at = 0.0
+        self._successors: set[DeliveryRun] = set()
+        self._has_no_successors = Flag()  # set only after `close`
         self._wait_timer: asyncio.TimerHandle | None = None
         self._start_reports = Tasks()
         line.lanes.append(self)
@@ -94,7 +113,7 @@ class Lane(Limiter[DeliveryRun]):
             self.line.advance(monotonic())
 
     def free_slots(self) -> int:
-        return self.limit - len(self.active) - len(self.queue)
+        return self.limit - len(self.active) - len(self.queue) - len(self._successors)
 
     def submit(self, run: DeliveryRun) -> None:
         if self.is_closed:
@@ -115,6 +134,7 @@ class Lane(Limiter[DeliveryRun]):
             run.position = line.arrivals = line.arrivals + 1
             self.queue.append(run)
             line.waiting.add(self)
+            line.send_successors(now)
         if not self._wait_timer:
             self._arm_wait_timer(now)
         if self._holds.by_lane:
@@ -129,6 +149,48 @@ class Lane(Limiter[DeliveryRun]):
         self._start(self.queue.popleft(), now)
         if not self.queue:
             self.line.waiting.discard(self)
+
+    def send_successor(self, now: float) -> bool:
+        """Pass the first delivery in the queue to a busy process, or return False if it must wait here."""
+        run = self.queue[0]
+        remote, start_by = run.handler.function, now + _MAX_SUCCESSOR_WAIT
+        if not isinstance(remote, Remote) or run.reports_start or start_by > run.queued_at + _MAX_WAIT:
+            return False
+        self._unclaimed[run] = now
+        if not remote.send_successor(run, Succession(self, start_by)):
+            self._unclaimed.pop(run, None)
+            return False
+        self._successors.add(self.queue.popleft())
+        self.line.successors += 1
+        if not self.queue:
+            self.line.waiting.discard(self)
+        return True
+
+    def promote(self, run: DeliveryRun) -> None:
+        now = run.began_at = monotonic()
+        self._take_slot(run, now)
+        self._remove_successor(run)
+
+    def take_back(self, run: DeliveryRun) -> None:
+        run.undo_begin()
+        if self._deactivate(run):
+            self.line.running -= 1
+        else:
+            self._remove_successor(run)
+        if self.is_closed or run.argument._reason:
+            run.report()
+            return
+        bisect.insort(self.queue, run, key=lambda waiting: waiting.position)
+        self.line.waiting.add(self)
+        if self._wait_timer:
+            self._wait_timer.cancel()
+        self._arm_wait_timer(monotonic())
+
+    def _remove_successor(self, run: DeliveryRun) -> None:
+        self._successors.remove(run)
+        self.line.successors -= 1
+        if self.is_closed and not self._successors:
+            self._has_no_successors.set()
 
     def claim(self, run: DeliveryRun, now: float) -> bool:
         """Report on the handler's thread whether an attempt may begin."""
@@ -149,16 +211,25 @@ class Lane(Limiter[DeliveryRun]):
         self._holds.by_lane.pop(self, None)
         if self._wait_timer:
             self._wait_timer.cancel()
+        for run in self._successors:
+            if process := run.argument._process:
+                process.withdraw_successors()
 
     async def drain(self, timeout: float) -> int:
+        self.close()
+        if self._successors:  # each is promoted or taken back shortly after its start-by time
+            await self._has_no_successors.wait(timeout + _MAX_WAIT)
         stuck = await super().drain(timeout)
         await self._start_reports.close()
         return stuck
 
-    def _start(self, run: DeliveryRun, now: float) -> None:
+    def _take_slot(self, run: DeliveryRun, now: float) -> None:
         run.slot_taken_at = self._moved_at = self.line.moved_at = now
         self.line.running += 1
         self._activate(run, now)
+
+    def _start(self, run: DeliveryRun, now: float) -> None:
+        self._take_slot(run, now)
         if run.reports_start:
             self._start_reports.spawn(self._start_after_report(run))
         else:
@@ -247,7 +318,7 @@ class Lane(Limiter[DeliveryRun]):
         self._moved_at = -math.inf  # also declines the deliveries in transit, until a slot is free
         if not waits_for_own_limit:
             self.line.moved_at = -math.inf
-        for lane in sorted(lanes, key=lambda lane: lane.queue[0].position):
+        for lane in sorted(lanes, key=_first_position):
             lane._decline_queue()
 
     def _arm_wait_timer(self, now: float) -> None:

@@ -62,6 +62,10 @@ class DeliveryRun(Run):
         """Report the timeout, with the handler's stack. Call it before the handler is cancelled."""
         raise NotImplementedError
 
+    def undo_begin(self) -> None:
+        """Reverse `begin` for a handler that another process has not started."""
+        raise NotImplementedError
+
     def hand_back(self) -> None:
         """Return the delivery to its queue without consuming an attempt."""
         raise NotImplementedError

@@ -6,13 +6,16 @@ import contextlib
 import contextvars
 import faulthandler
 import importlib
+import math
 import os
+import re
 import signal
 import socket
 import sys
 import threading
 from collections.abc import Collection, Coroutine
 from multiprocessing.connection import Connection
+from pathlib import Path
 from time import monotonic, sleep
 from typing import Any, BinaryIO, NamedTuple
 
@@ -35,10 +38,11 @@ _EXIT_TIMEOUT = 5
 _FAILOVER_TIMEOUT = 25
 _CONNECT_PAUSE = 0.25
 
-NUMBER, STARTED_AT, ENDED_AT, PID, BUFFERS_SPANS = SHARED_FIELDS = range(5)
+NUMBER, STARTED_AT, ENDED_AT, PID, BUFFERS_SPANS, CLAIMED, WITHDRAWN = SHARED_FIELDS = range(7)
 """The indexes of the shared array that describes a process and its latest run.
 
-`monotonic` is the same in all processes.
+`monotonic` is the same in all processes. `CLAIMED` is the number of the latest successor that the process has read.
+The worker sets `WITHDRAWN` to the number of the last successor that the process must skip.
 """
 
 READY = "ready"
@@ -61,7 +65,10 @@ class Target(NamedTuple):
     has_hook: bool
     forwards_spans: bool
     """Whether the worker exports the spans of its processes."""
-    reports_memory: bool
+    max_runs: int
+    """The number of runs after which the process is replaced, or 0."""
+    max_bytes: int
+    """The peak memory above which the process is replaced, or 0."""
 
 
 def load(target: str) -> App:
@@ -97,7 +104,8 @@ class _Child:
         self._sending = threading.RLock()  # the garbage collector can end a span
         self._thread_id = threading.get_ident()
         self._latest = latest
-        self._reports_memory = False
+        self._max_runs = self._max_bytes = self._run_count = 0
+        self._is_spent = False
         self._current: tuple[int, Delivery] | None = None  # with the number of its run
         self._cancelled: tuple[int, CancelReason] | None = None
         self._task: asyncio.Task[Any] | None = None
@@ -105,7 +113,7 @@ class _Child:
 
     def prepare(self, target: Target) -> None:
         app = load(target.name)
-        self._reports_memory = target.reports_memory
+        self._max_runs, self._max_bytes = target.max_runs, target.max_bytes
         self._handlers = {handler._label: handler for handler in app._handlers.values()}
         if missing := set(target.labels) - self._handlers.keys():
             raise ImportError(f"the application no longer declares {min(missing)}: restart the worker")
@@ -122,6 +130,11 @@ class _Child:
             from waybill._worker import _spans  # needs the OpenTelemetry SDK
 
             _spans.forward(self.send)
+        if peak := _peak_bytes_above(self._max_bytes):
+            raise invalid(
+                f"a handler process uses {math.ceil(peak / 2**20)} MiB to load the application and its set-up hook, "
+                f"which exceeds --max-memory ({self._max_bytes >> 20} MiB): raise or omit that flag"
+            )
 
     def watch(self) -> None:
         """Send stacks and apply cancellations. Exit on request, or when the worker has died."""
@@ -168,8 +181,17 @@ class _Child:
                 reply = contextvars.copy_context().run(self._run_next, requests)
                 self._runs.sendall(_messages.encode(reply))
 
+    def _may_start_successor(self, number: int, start_by: float) -> bool:
+        """Claim a run that was sent to this process while it was busy. See `_backlog`."""
+        latest = self._latest
+        latest[CLAIMED] = number  # must precede the reading of the clock
+        is_next: bool = latest[NUMBER] == number - 1 and number > latest[WITHDRAWN]
+        return is_next and not self._is_spent and monotonic() < start_by
+
     def _run_next(self, requests: BinaryIO) -> _messages.Reply:
-        number, label, delivery, trace = _messages.read_request(requests)
+        number, start_by, label, delivery, trace = _messages.read_request(requests)
+        if start_by and not self._may_start_successor(number, start_by):
+            return number, None, b"", 0, False
         latest, self._current = self._latest, (number, delivery)
         latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, number  # the number is last
         self._apply_cancellation()
@@ -194,7 +216,15 @@ class _Child:
 
         succeeds = not isinstance(result, Failure) and delivery.cancel_reason in (None, "shutdown")
         frame = follow_ups.take(publish_late if succeeds else None) if follow_ups else b""
-        return result, frame, _peak_bytes() if self._reports_memory else 0
+        self._count_run()
+        return number, result, frame, latest[ENDED_AT] - latest[STARTED_AT], self._is_spent
+
+    def _count_run(self) -> None:
+        self._run_count += 1
+        peak = _peak_bytes_above(self._max_bytes)
+        if peak or self._run_count == self._max_runs:
+            self._is_spent = True
+            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._run_count, peak)
 
     def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         # One loop serves the hook and all runs, because the application's connection pools belong to a loop.
@@ -221,10 +251,18 @@ def _skip_breakpoint(*_args: object, **_kwargs: object) -> None:
     log.warning("ignoring breakpoint(), because a handler process has no terminal; run the worker with --in-process")
 
 
-def _peak_bytes() -> int:
+def _peak_bytes_above(limit: int) -> int:
+    """Return the peak memory of this process if it exceeds a limit that is not 0. Otherwise return 0."""
+    if not limit:
+        return 0
     import resource  # not available on Windows
 
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    if peak > limit:  # on Linux, that figure starts at the peak of the parent process
+        with contextlib.suppress(OSError):
+            if own := re.search(rb"VmHWM:\s*(\d+) kB", Path("/proc/self/status").read_bytes()):
+                peak = int(own[1]) * 1024
+    return peak if peak > limit else 0
 
 
 def _die_with_worker(lifeline: Connection) -> None:

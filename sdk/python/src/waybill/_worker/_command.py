@@ -182,17 +182,15 @@ def _run(flags: argparse.Namespace) -> None:
         if flags.in_process:
             health.groups = [_groups.Local(handlers, concurrency, lambda: _telemetry.export(app))]
         else:
-            from waybill._worker._pool import Limits, Pool  # needs a POSIX system
+            from waybill._worker._pool import Pool  # needs a POSIX system
 
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
-            limits = Limits(kill_after, flags.max_runs or 0, flags.max_memory or 0)
+            max_runs, max_bytes = flags.max_runs or 0, flags.max_memory or 0
             on_span = _telemetry.export(app)
             for members, size in _groups.partition(handlers, concurrency):
                 labels, has_hook = [handler._label for handler in members], members[0]._hook is not None
-                target = Target(
-                    flags.app, labels, has_hook, forwards_spans=on_span is not None, reports_memory=limits.max_bytes > 0
-                )
-                pool = stack.enter_context(contextlib.closing(Pool(target, size, limits, on_span)))
+                target = Target(flags.app, labels, has_hook, on_span is not None, max_runs, max_bytes)
+                pool = stack.enter_context(contextlib.closing(Pool(target, size, kill_after, on_span)))
                 health.groups.append(_groups.Pooled(members, size, pool))
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))

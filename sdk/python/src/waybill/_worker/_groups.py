@@ -34,8 +34,10 @@ class Pooled:
 
     def subscribe(self, client: SyncClient) -> None:
         for handler in self.handlers:
-            run = Remote(functools.partial(self.pool.submit, handler._label))
-            handler._subscribe(client, run, min(handler._concurrency or self.size, self.size))
+            label, limit = handler._label, min(handler._concurrency or self.size, self.size)
+            # A run that follows one of its own handler cannot exceed that handler's limit.
+            send_successor = functools.partial(self.pool.send_successor, label, label if limit < self.size else None)
+            handler._subscribe(client, Remote(functools.partial(self.pool.submit, label), send_successor), limit)
 
     def fault(self, *, readiness: bool) -> str:
         if (hook := self.handlers[0]._hook) is None:

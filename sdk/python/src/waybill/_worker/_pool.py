@@ -3,7 +3,6 @@
 import asyncio
 import concurrent.futures
 import contextlib
-import contextvars
 import multiprocessing
 import os
 import signal
@@ -13,10 +12,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from time import monotonic
-from typing import NamedTuple
 
 from waybill._client import _tracing
-from waybill._client._executor import Run
+from waybill._client._executor import Run, Succession
 from waybill._client._interruption import grace_after_exit
 from waybill._client._line import Line
 from waybill._wire._concurrency import Mailbox, log
@@ -24,6 +22,7 @@ from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
 from waybill._wire._failure import Failure, severity
 from waybill._worker import _child, _messages
+from waybill._worker._backlog import MAX_SECONDS, Backlog, Sent
 from waybill._worker._child import Target
 from waybill._worker._stack_probe import StackProbe
 from waybill._worker._telemetry import FLUSH_TIMEOUT, SpanSink, flush_signal
@@ -38,21 +37,14 @@ _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
 _REAPING = threading.Lock()  # starting a process can reap another, whose exit code is unknown until the start returns
 
 
-class Limits(NamedTuple):
-    """When a handler process is killed or replaced. A maximum of 0 means no limit."""
+class _Durations(dict[str, float]):
+    """The moving average of each handler's duration in seconds, by label. An unknown handler counts as slow."""
 
-    kill_after: float
-    max_runs: int
-    max_bytes: int
+    def __missing__(self, label: str) -> float:
+        return MAX_SECONDS
 
-
-class _Current(NamedTuple):
-    """The run that a process has received."""
-
-    run: Run
-    context: contextvars.Context
-    label: str
-    delivery: Delivery
+    def record(self, label: str, seconds: float) -> None:
+        self[label] += (seconds - self[label]) / 8
 
 
 class Process:
@@ -61,20 +53,28 @@ class Process:
     A thread of the `Pool` starts and discards it. The I/O thread passes its runs, which saves two thread switches each.
     """
 
-    def __init__(self, target: Target, limits: Limits, io: Mailbox, on_idle: Callable[[Process], None]) -> None:
+    def __init__(
+        self,
+        target: Target,
+        kill_after: float,
+        io: Mailbox,
+        durations: _Durations,
+        on_change: Callable[[Process, bool], None],
+    ) -> None:
+        """`on_change` is called with False when the process has become idle, and with True after `_take_back`."""
         self.is_usable = True
-        self._limits = limits
+        self._kill_after = kill_after
         self._io = io
-        self._on_idle = on_idle
-        self._runs = 0
-        self._sent_at = 0.0
-        self._current: _Current | None = None
+        self._durations = durations
+        self._on_change = on_change
         self._killer: asyncio.TimerHandle | None = None
         self._probe: StackProbe | None = None
         self._received = bytearray()
+        self._unsent = bytearray()
         self._sending = threading.Lock()
         context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
         self._latest = context.RawArray("d", len(_child.SHARED_FIELDS))
+        self.backlog = Backlog(self._latest, self._take_back)
         (self._socket, runs), (self._control, control) = socket.socketpair(), context.Pipe()
         self._socket.setblocking(False)
         self._stacks, stacks = socket.socketpair()
@@ -114,27 +114,37 @@ class Process:
 
     def _attach(self) -> None:
         self._io.loop.add_reader(self._socket.fileno(), self._read)
-        self._on_idle(self)
+        self._on_change(self, False)
 
-    def begin(self, label: str, run: Run) -> bool:
+    def begin(self, label: str, run: Run, succession: Succession | None = None) -> bool:
         """Pass a run to the process, or return False if it must not start."""
         context, argument = run.context.copy(), run.argument
         if not context.run(run.begin):
             return False
         delivery = argument.job if isinstance(argument, Call) else argument
         assert isinstance(delivery, Delivery)
-        self._runs += 1
-        request = _messages.encode_request(self._runs, label, delivery, context.run(_tracing.propagate, {}))
-        self._sent_at, self._current, argument._process = monotonic(), _Current(run, context, label, delivery), self
-        self._write(memoryview(request))
+        self.backlog.add(sent := Sent(run, context, label, delivery, self._durations[label], succession))
+        argument._process, is_writing = self, bool(self._unsent)
+        start_by, trace = succession.start_by if succession else 0, context.run(_tracing.propagate, {})
+        self._unsent += _messages.encode_request(sent.number, start_by, label, delivery, trace)
+        if is_writing:
+            return True
+        if succession:
+            self._io.loop.call_soon(self._write)  # the successors of one iteration share a system call
+        else:
+            self._write()
         return True
 
     def handler_seconds(self) -> float:
-        """Return how long the latest handler has run, by the process's own record."""
-        if self._latest[_child.NUMBER] != self._runs:
-            return max(0, monotonic() - self._sent_at - _START_TIMEOUT)
+        """Return how long the current handler has run, by the process's own record."""
+        current = self.backlog.current
+        assert current
+        if current.seconds is not None:
+            return current.seconds
+        if self._latest[_child.NUMBER] < current.number:
+            return max(0, monotonic() - self.backlog.moved_at - _START_TIMEOUT)
         seconds: float = (self._latest[_child.ENDED_AT] or monotonic()) - self._latest[_child.STARTED_AT]
-        return seconds
+        return seconds if self._latest[_child.NUMBER] == current.number else 0  # otherwise its reply is on the way
 
     def capture_stack(self, on_stack: Callable[[str], None]) -> None:
         """Pass the running handler's stack to a callback, within a second and before the run ends."""
@@ -152,36 +162,43 @@ class Process:
 
     def cancel(self) -> None:
         """Pass on the running handler's cancellation once its stack is known, and kill it unless it ends in time."""
-        if self._current and (reason := self._current.run.argument._reason) and not self._killer and not self._probe:
-            self._send((self._runs, reason))
-            delay, step = self._limits.kill_after, self._kill_handler
+        self.withdraw_successors()  # one of them may be the cancelled run, and a kill must not hit any of them
+        current = self.backlog.current
+        if current and (reason := current.run.argument._reason) and not self._killer and not self._probe:
+            self._send((current.number, reason))
+            delay, step = self._kill_after, self._kill_handler
             if self._latest[_child.BUFFERS_SPANS]:
                 delay, step = delay - FLUSH_TIMEOUT, self._flush_before_kill
-            self._killer = self._io.loop.call_later(delay, step, self._current, reason)
+            self._killer = self._io.loop.call_later(delay, step, current, reason)
 
-    def _flush_before_kill(self, current: _Current, reason: str) -> None:
+    def withdraw_successors(self) -> None:
+        self.backlog.withdraw()
+
+    def _flush_before_kill(self, current: Sent, reason: str) -> None:
         self._send(_child.FLUSH)
         if pid := int(self._latest[_child.PID]):
             with contextlib.suppress(OSError):
                 os.kill(pid, flush_signal())
         self._killer = self._io.loop.call_later(FLUSH_TIMEOUT, self._kill_handler, current, reason)
 
-    def _kill_handler(self, current: _Current, reason: str) -> None:
+    def _kill_handler(self, current: Sent, reason: str) -> None:
+        if self._latest[_child.CLAIMED] > current.number:  # the handler has ended, and its reply is on the way
+            return
         fields = current.run.log_fields()
         log.warning("killing a handler: message_id=%s reason=%s", current.delivery.id, reason, extra=fields)
         self._kill()
 
-    def _write(self, data: memoryview, is_rest: bool = False) -> None:
+    def _write(self, is_rest: bool = False) -> None:
         if is_rest:
             self._io.loop.remove_writer(self._socket.fileno())
         try:
-            data = data[self._socket.send(data) :]
+            del self._unsent[: self._socket.send(self._unsent)]
         except BlockingIOError:
             pass
         except OSError:  # _read detects the exit
             return
-        if data:
-            self._io.loop.add_writer(self._socket.fileno(), self._write, data, True)
+        if self._unsent:
+            self._io.loop.add_writer(self._socket.fileno(), self._write, True)
 
     def _read(self) -> None:
         try:
@@ -194,18 +211,33 @@ class Process:
             self._detach()
             return
         self._received += data
-        if not (reply := _messages.take_reply(self._received)):
+        while reply := _messages.take_reply(self._received):
+            self._apply(reply)
+
+    def _apply(self, reply: _messages.Reply) -> None:
+        number, result, frame, seconds, is_spent = reply
+        if not (sent := self.backlog.runs.get(number)):  # it was taken back, and the process has skipped it
             return
-        result, frame, peak_bytes = reply
-        if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < peak_bytes:
-            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, peak_bytes)
+        if result is None:
+            self._take_back(number)
+            return
+        sent.seconds = seconds
+        self._durations.record(sent.label, seconds)
+        if is_spent:
             self.retire()
-        if frame and self._current and (follow_ups := self._current.delivery._follow_ups):
+            self.backlog.take_back(number + 1)
+        if frame and (follow_ups := sent.delivery._follow_ups):
             follow_ups.adopt(frame)
         self._end(result)
 
+    def _take_back(self, first: int) -> None:
+        if self.backlog.current and self.backlog.current.number == first:
+            self._stop_cancellation()
+        self.backlog.take_back(first)
+        self._on_change(self, True)
+
     def _detach(self) -> None:
-        """Stop using a process that has exited, and end its run."""
+        """Stop using a process that has exited, end its run, and take back the successors that it has not started."""
         self._kill()
         self._io.loop.remove_reader(self._socket.fileno())
         self._io.loop.remove_writer(self._socket.fileno())
@@ -213,18 +245,21 @@ class Process:
         if self._probe:
             self._probe.finish()
         self._stacks.close()
-        if not (current := self._current):
-            self._on_idle(self)
+        current = self.backlog.current
+        has_started = current and self._latest[_child.NUMBER] == current.number
+        if not current or (current.succession and not has_started):
+            self._take_back(current.number if current else 0)
             return
+        self._take_back(current.number + 1)
         if reason := current.run.argument._reason:
             self._end(Cancelled(reason))
-        elif self._latest[_child.NUMBER] != self._runs:
+        elif not has_started:
             self._end(Failure("cancelled", "the handler's process exited before the handler started"))
         else:
             self._latest[_child.ENDED_AT] = monotonic()  # the wait for the exit code is not part of the timeout
             self._exit_code.add_done_callback(lambda _: self._io.post(self._report_crash, current))
 
-    def _report_crash(self, current: _Current) -> None:
+    def _report_crash(self, current: Sent) -> None:
         code = self._exit_code.result()
         failure = Failure("failed", f"the handler's process exited with code {code}")
         failure.signal_grace = grace_after_exit(code)
@@ -233,17 +268,24 @@ class Process:
         log.log(level, "%s: %s message_id=%s error=%s", event, current.label, id, failure, extra=fields)
         self._end(failure)
 
-    def _end(self, result: object) -> None:
-        assert self._current
-        run, context = self._current[:2]
+    def _stop_cancellation(self) -> None:
         if self._probe:
             self._probe.finish()
         if self._killer:
             self._killer.cancel()
-        self._current = self._killer = None
+            self._killer = None
+
+    def _end(self, result: object) -> None:
+        assert self.backlog.current
+        run, context = self.backlog.current.run, self.backlog.current.context
+        self._stop_cancellation()
         context.run(run.end, *((None, result) if isinstance(result, BaseException) else (result, None)))
         run.argument._process = None
-        self._on_idle(self)
+        self.backlog.advance()
+        if not (successor := self.backlog.current):
+            self._on_change(self, False)
+        elif successor.run.argument._reason:
+            self.cancel()
         run.on_finished(run)
 
     def retire(self) -> None:
@@ -258,8 +300,8 @@ class Process:
                 match self._control.recv():
                     case bytes(span) if on_span:
                         on_span(span)
-                    case (number, value) if (current := self._current) and number == self._runs:
-                        if report := current.delivery._on_progress:
+                    case (number, value) if sent := self.backlog.runs.get(number):
+                        if report := sent.delivery._on_progress:
                             report(value)
 
     def discard(self) -> None:
@@ -287,12 +329,14 @@ class Process:
 class Pool:
     """Keeps a number of handler processes ready. It has no queue: its line has one slot for each ready process."""
 
-    def __init__(self, target: Target, size: int, limits: Limits, on_span: SpanSink | None) -> None:
+    def __init__(self, target: Target, size: int, kill_after: float, on_span: SpanSink | None) -> None:
         self._on_span = on_span
         self._loaded: set[Process] = set()
         self._target = target
-        self._limits = limits
-        self._ready: set[Process] = set()  # idle or running a handler; only the I/O thread uses it
+        self._kill_after = kill_after
+        self._durations = _Durations()
+        # Idle or running a handler, in the order in which they receive successors. Only the I/O thread uses it.
+        self._ready: dict[Process, None] = {}
         self._idle: deque[Process] = deque()
         self._processes: set[Process] = set()
         self._closing = threading.Event()
@@ -334,21 +378,31 @@ class Pool:
     def submit(self, label: str, run: Run) -> None:
         """Run a handler that has a slot, or hand it back if its process has just exited. Call it on the I/O thread."""
         while self._idle and not self._idle[0].is_usable:
-            self._ready.discard(self._idle.popleft())
+            self._ready.pop(self._idle.popleft(), None)
             self._line.capacity = len(self._ready)
         if self._idle and self._idle[0].begin(label, run):
             self._idle.popleft()
         else:
             self._io.loop.call_soon(run.on_finished, run)
 
-    def _offer(self, process: Process) -> None:
+    def send_successor(self, label: str, after: str | None, run: Run, succession: Succession) -> bool:
+        """Pass a run to the next busy process that would start it soon, or return False. See `Backlog.has_room`."""
+        now = monotonic()
+        for process in self._ready:
+            if process.is_usable and process.backlog.has_room(after, now):
+                self._ready[process] = self._ready.pop(process)
+                return process.begin(label, run, succession)
+        return False
+
+    def _offer(self, process: Process, has_returned_runs: bool) -> None:
         """Make a process without a run available to the line, or withdraw it if it is no longer usable."""
-        if process.is_usable:
-            self._ready.add(process)
-            self._idle.append(process)
-        else:
-            self._ready.discard(process)
-        if len(self._ready) != self._line.capacity:
+        if not process.backlog.current:
+            if process.is_usable:
+                self._ready[process] = None
+                self._idle.append(process)
+            else:
+                self._ready.pop(process, None)
+        if has_returned_runs or len(self._ready) != self._line.capacity:
             self._line.resize(len(self._ready))
 
     def _keep(self, started: Future[None]) -> None:
@@ -379,7 +433,8 @@ class Pool:
 
     @contextlib.contextmanager
     def _launch(self, load_timeout: float | None) -> Iterator[Process]:
-        self._processes.add(process := Process(self._target, self._limits, self._io, self._offer))
+        process = Process(self._target, self._kill_after, self._io, self._durations, self._offer)
+        self._processes.add(process)
         try:
             if self._closing.is_set():
                 process.retire()
