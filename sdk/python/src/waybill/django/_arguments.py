@@ -7,6 +7,7 @@ enqueue the task. The optional member `*` holds the details that restore Django'
 from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
 import dataclasses
+import functools
 import inspect
 import itertools
 import json
@@ -18,6 +19,7 @@ from django.tasks.base import Task
 from django.utils.json import normalize_json
 
 _DETAILS = "*"
+_UNCHANGED_TYPES = frozenset((str, int, float, bool, type(None)))  # by `normalize_json` and by JSON
 
 
 @dataclasses.dataclass
@@ -79,6 +81,7 @@ class Signature:
         self._signature = inspect.Signature(parameters)
         self._positional = [p.name for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
         self._is_decorated = function is not task.func
+        self._check_shape = functools.lru_cache(maxsize=32)(self._bind_shape)
 
     def accepts(self, name: str) -> bool:
         """Report whether an argument can have this name."""
@@ -112,11 +115,15 @@ class Signature:
 
     def _check(self, arguments: Arguments) -> bool:
         """Report whether the arguments are complete. Otherwise, the task has a decorator that may add the rest."""
-        self._signature.bind_partial(*arguments.args, **arguments.kwargs)
+        return self._check_shape(len(arguments.args), tuple(arguments.kwargs), bool(arguments.names))
+
+    def _bind_shape(self, count: int, keywords: tuple[str, ...], has_names: bool) -> bool:
+        args, kwargs = [None] * count, dict.fromkeys(keywords)
+        self._signature.bind_partial(*args, **kwargs)
         try:
-            self._signature.bind(*arguments.args, **arguments.kwargs)
+            self._signature.bind(*args, **kwargs)
         except TypeError:
-            if arguments.names or not self._is_decorated:  # names show that the producer's decorator has added none
+            if has_names or not self._is_decorated:  # names show that the producer's decorator has added none
                 raise
             return False
         return True
@@ -124,7 +131,7 @@ class Signature:
 
 def through_json(value: object) -> Any:
     """Return a normalized value as JSON restores it: an enumeration's member as its value, and each key as a string."""
-    return json.loads(json.dumps(value))
+    return value if type(value) in _UNCHANGED_TYPES else json.loads(json.dumps(value))
 
 
 def _normalize(name: str, value: object) -> Any:

@@ -37,6 +37,7 @@ from waybill.django._results import Reference, digest
 # Django creates a backend for each thread, and a task is declared only once, so both are kept per process.
 _projects: dict[tuple[str, str], Project] = {}
 _tasks: dict[str, Task[..., Any]] = {}  # by digest
+_signatures: dict[tuple[object, bool], Signature] = {}  # by function and `takes_context`
 
 
 class _InvalidArguments(WaybillError, TypeError, ValueError):
@@ -161,7 +162,9 @@ class Backend(BaseTaskBackend):
 
     def _encode(self, task: Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> tuple[Arguments, bytes]:
         try:
-            arguments = Signature(task).bind(args, kwargs, self._project.options_of(task.queue_name).get("group_field"))
+            key = task.func, task.takes_context
+            signature = _signatures.get(key) or _signatures.setdefault(key, Signature(task))
+            arguments = signature.bind(args, kwargs, self._project.options_of(task.queue_name).get("group_field"))
             arguments.queue, arguments.priority = task.queue_name, int(task.priority)
             return arguments, encode_exactly(self._app._codec, arguments.to_payload(), PAYLOAD)
         except (TypeError, ValueError) as error:

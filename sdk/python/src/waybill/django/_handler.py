@@ -45,17 +45,17 @@ def close_connections(invocation: Invocation) -> Iterator[None]:
 
 
 def _check_connections() -> None:
-    db.reset_queries()
-    db.close_old_connections()
     for connection in db.connections.all(initialized_only=True):
+        connection.queries_log.clear()
+        connection.close_if_unusable_or_obsolete()
         # A persistent connection that the server has dropped would cost a healthy message an attempt.
         if connection.connection is not None and not connection.is_usable():
             connection.close()
 
 
 def _release_connections() -> None:
-    db.close_old_connections()
     for connection in db.connections.all(initialized_only=True):
+        connection.close_if_unusable_or_obsolete()
         if TEST_URLS and connection.connection is not None:  # it would prevent dropping the test database
             connection.close()
 
@@ -70,6 +70,7 @@ class TaskHandler(JobHandler[..., Any, Any]):
         function = self._call_async if inspect.iscoroutinefunction(task.func) else self._call
         super().__init__(app, function, task.module_path, queue, {})
         self._backend = backend
+        self._sender = type(task_backends[backend])
         self._task = task
         self._parameters = Signature(task)
 
@@ -88,11 +89,11 @@ class TaskHandler(JobHandler[..., Any, Any]):
         return data
 
     def _call(self, arguments: Arguments) -> PAYLOAD:
-        with _Attempt(self._backend, self._task, arguments) as attempt:
+        with _Attempt(self._backend, self._sender, self._task, arguments) as attempt:
             return attempt.record(attempt.call())
 
     async def _call_async(self, arguments: Arguments) -> PAYLOAD:
-        async with _Attempt(self._backend, self._task, arguments) as attempt:
+        async with _Attempt(self._backend, self._sender, self._task, arguments) as attempt:
             return attempt.record(await attempt.call())
 
 
@@ -102,10 +103,10 @@ class _Attempt:
     For an `async def` task, the receivers and the care of connections run on the thread of Django's asynchronous ORM.
     """
 
-    def __init__(self, backend: str, task: Task[..., Any], arguments: Arguments) -> None:
+    def __init__(self, backend: str, sender: type, task: Task[..., Any], arguments: Arguments) -> None:
         delivery = current_delivery()
         reference = Reference(backend, task, arguments.queue or task.queue_name, delivery.id)
-        self._sender = type(task_backends[backend])
+        self._sender = sender
         self._arguments = arguments
         self._result = reference.new_result(arguments, delivery.attempt, now())
 

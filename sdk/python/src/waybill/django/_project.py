@@ -32,6 +32,7 @@ class Project:
     def __init__(self, alias: str, queues: set[str], options: dict[str, Any]) -> None:
         check_known("the Waybill backend", options, _OPTIONS)
         self._queue_options = options.get("queue_options", {})
+        self._resolved_options: dict[str, dict[str, Any]] = {}  # of the configured queues, and under "" of all others
         if queues and (unlisted := self._queue_options.keys() - queues):
             raise invalid(f"queue_options has the unknown queue {min(unlisted)!r}: add it to QUEUES")
         if "outbox" in options and options["outbox"] not in (None, *settings.DATABASES):
@@ -64,6 +65,12 @@ class Project:
 
     def options_of(self, queue: str) -> dict[str, Any]:
         """Return the options of a queue with the backend's defaults, which the value None removes."""
+        key = queue if queue in self._queue_options else ""
+        if key not in self._resolved_options:
+            self._resolved_options[key] = self._resolve_options(queue)
+        return self._resolved_options[key]
+
+    def _resolve_options(self, queue: str) -> dict[str, Any]:
         own = self._queue_options.get(queue, {})
         if refused := _without_none(own).keys() - known_options(own, "named queue"):
             raise invalid(f"the queue {queue!r} has {min(refused)}, which does not apply to tasks: remove it")

@@ -6,6 +6,7 @@ import base64
 import builtins
 import contextlib
 import dataclasses
+import functools
 import hashlib
 import json
 import re
@@ -53,7 +54,12 @@ class Result(TaskResult):  # type: ignore[type-arg]  # generic only in the stubs
 
 def digest(task: Task[..., Any]) -> str:
     """Return the part of a result's id that identifies its task."""
-    return hashlib.sha256(task.module_path.encode()).hexdigest()[:9]
+    return _digest_of(task.module_path)
+
+
+@functools.cache
+def _digest_of(path: str) -> str:
+    return hashlib.sha256(path.encode()).hexdigest()[:9]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -79,9 +85,10 @@ class Reference:
     def new_result(self, arguments: Arguments | None, attempts: int = 0, started_at: datetime | None = None) -> Result:
         """Return a result with the status READY."""
         task, message_id = self.task, uuid.UUID(self.message_id)
-        with contextlib.suppress(InvalidTask):  # the producer's version may have had other queues
-            priority = arguments.priority if arguments else self.priority
-            task = task.using(backend=self.backend, queue_name=self.queue, priority=priority)
+        priority = arguments.priority if arguments else self.priority
+        if (task.backend, task.queue_name) != (self.backend, self.queue) or priority not in (None, task.priority):
+            with contextlib.suppress(InvalidTask):  # the producer's version may have had other queues
+                task = task.using(backend=self.backend, queue_name=self.queue, priority=priority)
         call: dict[str, Any] = {"args": arguments and arguments.args, "kwargs": arguments and arguments.kwargs}
         return Result(
             task=task,
