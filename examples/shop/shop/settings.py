@@ -26,4 +26,7 @@ TASKS = {
     }
 }
 
+# The worker logs the start and the end of each task.
+LOGGING = {"version": 1, "disable_existing_loggers": False, "loggers": {"django.tasks": {"level": "INFO"}}}
+
 WAREHOUSE_URL = os.environ.get("WAREHOUSE_URL", "http://localhost:8000/warehouse")

@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import json
+import logging
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
@@ -298,6 +299,19 @@ def test_large_arguments_and_return_value_use_blobs(waybill_mesh, tmp_path):
         waybill_mesh.serve(waybill.django.get_app())
         until(lambda: result.refresh() or result.is_finished)
         assert len(result.return_value) == 2_000_001
+
+
+@pytest.mark.parametrize(
+    ("overrides", "is_logged"),
+    [({}, False), ({"DEBUG": True}, True), ({"LOGGING": {"version": 1, "disable_existing_loggers": False}}, True)],
+)
+def test_each_attempt_is_logged_only_on_request(monkeypatch, overrides, is_logged):
+    logger = logging.getLogger("django.tasks")
+    logger.setLevel(logging.NOTSET)
+    with monkeypatch.context() as patch, override_settings(**overrides):
+        patch.setattr(logging.getLogger(), "handlers", [])  # as in a worker
+        waybill.django.get_app()
+    assert (logger.isEnabledFor(logging.INFO), logger.isEnabledFor(logging.ERROR)) == (is_logged, True)
 
 
 def test_application_is_named_after_project(monkeypatch):

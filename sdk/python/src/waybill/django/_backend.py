@@ -4,6 +4,7 @@ from __future__ import annotations  # Task and TaskResult are generic only in dj
 
 import dataclasses
 import importlib
+import logging
 from typing import Any
 
 import django
@@ -231,6 +232,7 @@ def get_app(alias: str = DEFAULT_TASK_BACKEND_ALIAS) -> App:
     if backend._project.name_fault and not TEST_URLS:  # no other project uses a temporary mesh
         raise ImproperlyConfigured(f"invalid TASKS[{alias!r}]: {backend._project.name_fault}")
     backend._discover()
+    _omit_unrequested_logs()
     project, tasks = backend._project, list(_tasks.values())
     for queue in project.configured_queues:
         field = project.options_of(queue).get("group_field")
@@ -242,3 +244,13 @@ def get_app(alias: str = DEFAULT_TASK_BACKEND_ALIAS) -> App:
         handler = TaskHandler(project.app, alias, task, project.full_name(task.queue_name))
         project.app._handlers.setdefault(handler._key, handler)
     return project.app
+
+
+def _omit_unrequested_logs() -> None:
+    """Drop Django's two INFO records for each attempt, unless the project has configured logging or is in DEBUG.
+
+    Django would discard them. The worker's default handler would print them, which takes longer than a short task.
+    """
+    logger = logging.getLogger("django.tasks")
+    if not (settings.LOGGING or settings.DEBUG or logger.level or logger.handlers or logging.getLogger().handlers):
+        logger.setLevel(logging.WARNING)
