@@ -24,7 +24,6 @@ from waybill._client._execution import (
     FailedItem,
     JoinStatus,
     RouteStatus,
-    RunEnd,
     StageMessage,
     StageProgress,
 )
@@ -58,6 +57,7 @@ from waybill._wire._options import (
     WorkOptions,
 )
 from waybill._wire._queue_options import JobQueueOptions, QueueOptions
+from waybill._wire._run_end import RunEnd
 
 __all__ = [
     "App",

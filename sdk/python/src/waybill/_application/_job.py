@@ -12,13 +12,14 @@ from waybill._application._declared import Declared, check_held
 from waybill._client._client import SyncClient
 from waybill._client._control import QueueControl
 from waybill._client._core import BlockingWaiter, Waiter
-from waybill._client._execution import RunEnd, decode_end
+from waybill._client._execution import decode_end
 from waybill._client._handle import Handle
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
-from waybill._wire._message import EndHandler, Job, Message, PublishOptions
+from waybill._wire._message import Job, Message, PublishOptions
+from waybill._wire._run_end import RunEnd
 
 
 class JobHandler[**P, C, R](Declared[P, C, R]):
@@ -56,7 +57,7 @@ class JobHandler[**P, C, R](Declared[P, C, R]):
         """Return a job for `publish_many`, which creates the queue if necessary."""
         return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
 
-    def bind(self, /, *args: Any, **kwargs: Any) -> EndHandler:
+    def bind(self, /, *args: Any, **kwargs: Any) -> Message:
         """Return this job with its arguments except the `RunEnd`, for `on_end`. Raises INVALID_ARGS.
 
         The arguments may have 32 KiB for a run and 4 KiB for a job, and never go to the blob store.

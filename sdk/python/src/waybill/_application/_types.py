@@ -7,8 +7,8 @@ from typing import Annotated, Any, NamedTuple
 
 from waybill._application import _codec
 from waybill._application._results import Results
-from waybill._client._execution import RunEnd
 from waybill._wire._errors import invalid
+from waybill._wire._run_end import RunEnd
 
 
 class Types(NamedTuple):

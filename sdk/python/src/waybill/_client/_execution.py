@@ -13,6 +13,7 @@ from waybill._wire import _names
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Job, Message, Queue, encode_end_job
+from waybill._wire._run_end import RunEnd
 
 _REQUEST_TIMEOUT = 25
 _MAX_SIGNAL_BYTES = 16 << 10
@@ -94,26 +95,6 @@ class AwaitedSignal:
     route: str
     deadline: datetime | None = None
     """When the message is released without the signal, or None if the wait has no timeout."""
-
-
-@dataclasses.dataclass(frozen=True)
-class RunEnd:
-    """An outcome of a run or a job. Its `on_end` job receives it in the parameter that has this annotation."""
-
-    id: str
-    """The id of the execution, or the message id of the job."""
-    outcome: Literal["succeeded", "failed", "cancelled"]
-    sequence: int
-    """1 for the first outcome. A failed run or job that is redriven reaches another. Jobs can run in any order, so
-    ignore a number below the highest that you have recorded."""
-    reason: str = ""
-    """As in `ExecutionStatus`, like `cause`. Both are empty for a success. A failed job has the reason and the error of
-    its dead letter, and a cancelled one has `requested`, `expired` or `replaced`."""
-    cause: str = ""
-    untaken_signals: int = 0
-    """The number of signals that no wait has taken or read. `ExecutionStatus` has their names."""
-    job: str = ""
-    """The full name of the job that has ended, such as `shop.index`. It is empty for a run."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Protocol, TypedDict, Unpack
 from waybill._wire import _labels, _names
 from waybill._wire._errors import Code, Duration, WaybillError, invalid, milliseconds
 from waybill._wire._options import check_known, integer, milliseconds_in_year
+from waybill._wire._run_end import RunEnd
 
 _MAX_HEADER_BYTES = 64 << 10
 _MAX_ON_END_BYTES = 4 << 10
@@ -80,10 +81,15 @@ class Job(Destination):
         super().__init__(name, subject, name, _names.FUNCTION.check(function))
 
 
-class EndHandler(Protocol):
-    """Matches an `on_end` job: one from `App.job` that takes a `RunEnd`, the result of its `bind`, or a `Message`."""
+class _EndJob(Protocol):
+    """Matches a job from `App.job` that needs no other argument than a `RunEnd`."""
 
+    def enqueue(self, end: RunEnd, /) -> object: ...
     def _end_message(self) -> Message: ...
+
+
+type EndHandler = _EndJob | Message
+"""An `on_end` job: one from `App.job` that takes a `RunEnd`, the result of its `bind`, or a `Message`."""
 
 
 class PublishOptions(TypedDict, total=False):
