@@ -147,18 +147,6 @@ def test_results(waybill_mesh):
         pytest.raises(TaskResultDoesNotExist, default_task_backend.cancel, id)
 
 
-def test_large_arguments_are_stored_once(waybill_mesh):
-    text = "x" * 2000
-    enqueued = convert.using(priority=7).enqueue("keys", text)
-    assert fetched(enqueued).args == ["keys", text]
-    waybill_mesh.serve(waybill.django.app)
-    result = finished(enqueued)
-    assert (result.return_value, result.args, result.task.priority) == ({"1": "red"}, None, 7)
-    assert enqueued.args == ["keys", text]
-    assert len(default_task_backend._status(result.id, payload=True).result) < 100
-    assert finished(convert.enqueue("time", text)).args == ["time", text]  # a dead letter has its payload
-
-
 def test_failures(waybill_mesh):
     waybill_mesh.serve(waybill.django.app)
     retried = finished(flaky.enqueue(1))

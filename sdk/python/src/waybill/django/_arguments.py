@@ -34,8 +34,6 @@ class Arguments:
     """Default values that only the mesh reads."""
     queue: str | None = None
     priority: int | None = None
-    size: int = 0
-    """The bytes of the payload that a worker has received."""
 
     def named(self) -> dict[str, Any]:
         """Return the values that have a name."""

@@ -118,8 +118,7 @@ class Backend(BaseTaskBackend):
 
         `started_at` describes the latest attempt. `errors` has an entry for each failed attempt, of which only the
         latest has a whole traceback. `args` and `kwargs` are None if the task was cancelled or is waiting inside a
-        remote broker, and if they exceed 256 KiB without a blob store. After a success, they are None if they exceed
-        1 KiB, or if the return value exceeds 255 KiB without a blob store.
+        remote broker, and if they do not fit into 256 KiB with the return value and there is no blob store.
         `return_value` raises ValueError if it was not kept.
         """
         reference, _ = self._resolve(result_id)

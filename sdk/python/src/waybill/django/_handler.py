@@ -28,8 +28,6 @@ from waybill.django._results import Reference
 PAYLOAD = dict[str, Any]
 """The annotation of every payload and result. Django permits only JSON values, whatever a task's annotations are."""
 
-_MAX_KEPT_ARGUMENTS_BYTES = 1 << 10
-
 
 @contextlib.contextmanager
 def close_connections(invocation: Invocation) -> Iterator[None]:
@@ -61,10 +59,7 @@ def _release_connections() -> None:
 
 
 class TaskHandler(JobHandler[..., Any, Any]):
-    """The job of one task. Its result has the `return_value`, and either the `arguments` or the `priority`.
-
-    The mesh deletes the payload of a task that has succeeded. The result keeps a copy only of small arguments.
-    """
+    """The job of one task. Its result has the `return_value` and, if they fit, the `arguments`."""
 
     def __init__(self, app: App, backend: str, task: Task[..., Any], queue: str) -> None:
         function = self._call_async if inspect.iscoroutinefunction(task.func) else self._call
@@ -78,9 +73,7 @@ class TaskHandler(JobHandler[..., Any, Any]):
         return PAYLOAD, PAYLOAD
 
     def _decode(self, data: bytes) -> Any:
-        arguments = self._parameters.match(Arguments.from_payload(super()._decode(data)))
-        arguments.size = len(data)
-        return {"arguments": arguments}
+        return {"arguments": self._parameters.match(Arguments.from_payload(super()._decode(data)))}
 
     def _encode_result(self, result: Any) -> bytes | Unencodable:
         data = super()._encode_result(result)
@@ -128,8 +121,6 @@ class _Attempt:
             vars(error)[IS_FINAL] = True  # another attempt would repeat the task's effects, and fail again
             raise
         self._result._update(_return_value=value)
-        if self._arguments.size > _MAX_KEPT_ARGUMENTS_BYTES:
-            return {"return_value": through_json(value), "priority": self._arguments.priority}
         return {"return_value": through_json(value), "arguments": self._arguments.to_payload()}
 
     def __enter__(self) -> Self:

@@ -70,8 +70,6 @@ class Reference:
     task: Task[..., Any]
     queue: str
     message_id: str
-    priority: int | None = None
-    """The task's priority, for a result without arguments."""
 
     @classmethod
     def parse(cls, backend: str, result_id: str, tasks: Mapping[str, Task[..., Any]]) -> Reference | None:
@@ -85,7 +83,7 @@ class Reference:
     def new_result(self, arguments: Arguments | None, attempts: int = 0, started_at: datetime | None = None) -> Result:
         """Return a result with the status READY."""
         task, message_id = self.task, uuid.UUID(self.message_id)
-        priority = arguments.priority if arguments else self.priority
+        priority = arguments.priority if arguments else None
         if (task.backend, task.queue_name) != (self.backend, self.queue) or priority not in (None, task.priority):
             with contextlib.suppress(InvalidTask):  # the producer's version may have had other queues
                 task = task.using(backend=self.backend, queue_name=self.queue, priority=priority)
@@ -110,7 +108,7 @@ class Reference:
         payload = json.loads(status.payload) if status.payload else output.get("arguments")
         arguments = Arguments.from_payload(payload) if isinstance(payload, dict) else None
         has_run = status.state in ("running", "succeeded", "dead") and status.reason != "incompatible"
-        result = dataclasses.replace(self, priority=output.get("priority")).new_result(
+        result = self.new_result(
             arguments, status.attempt if has_run else status.attempt - 1, _local(status.started_at)
         )
         result._update(
