@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -188,7 +189,7 @@ func TestRelay_StartsShareTransactionsButNotFailures(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fake) {
 		f.latency["start"] = 10 * time.Millisecond
 		for i := range starts {
-			f.add(fmt.Sprint("/start/e", i), fmt.Sprint(i))
+			f.add(fmt.Sprint("/start/e", i), strconv.Itoa(i))
 		}
 		f.errors["500"] = protocol.Errorf(protocol.CodeConflict, "another start")
 		f.errors["501"] = protocol.Errorf(protocol.CodeUnavailable, "failover")

@@ -171,12 +171,14 @@ def test_subprocess_that_is_signalled_before_worker_costs_no_attempt(worker, sta
     arguments = "models", "--concurrency=1", "--only=convert", mode
     program = worker(*arguments)
     handle = models.convert.enqueue("test -e killed || { touch killed; kill $$; }")
-    program.expect("function=models.convert message_id=")
+    program.expect("handler failed")
     program.terminate()
     assert (program.wait(TIMEOUT), handle.status().state) == (0, "ready")
-    worker(*arguments)
+    assert "dead-lettered" not in program.log.read_text()
+    successor = worker(*arguments)
     assert handle.result(TIMEOUT) == 1
     assert "SIGTERM" in death(models.convert.enqueue("kill $$")).error  # no shutdown follows
+    successor.expect(r"ERROR.* message is dead-lettered: function=models.convert .*SIGTERM")
 
 
 def test_watchfiles_reloads_worker(start, tmp_path):

@@ -13,7 +13,7 @@ from opentelemetry.trace import INVALID_SPAN, Span
 from waybill._client import _stacks, _tracing
 from waybill._client._executor import BoundHandler, Executor, Run
 from waybill._client._follow_ups import FollowUps, Publish, acknowledgment_limit
-from waybill._client._interruption import Detector
+from waybill._client._interruption import Detector, is_likely
 from waybill._client._limiter import Limiter
 from waybill._client._line import Lane, Line
 from waybill._client._tracker import OUTCOME_PREFIX, DeliveryRun, Shard, Tracker
@@ -22,7 +22,7 @@ from waybill._wire._concurrency import Flag, log
 from waybill._wire._connection import Connection
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
-from waybill._wire._failure import Failure, with_stack
+from waybill._wire._failure import Failure, log_if_dead, with_stack
 from waybill._wire._frames import (
     ACKNOWLEDGED,
     DECLINED,
@@ -150,7 +150,7 @@ class Attempt(DeliveryRun):
         "_flags",
         "_follow_ups",
         "_is_throttled",
-        "_may_be_interrupted",
+        "_interruption_grace",
         "_outcome",
         "_progress",
         "_span",
@@ -191,7 +191,7 @@ class Attempt(DeliveryRun):
         self._outcome = _INTERNAL_FAILURE
         self._timeout_outcome = TIMEOUT
         self._thread_id = 0
-        self._may_be_interrupted = False
+        self._interruption_grace = 0.0
         self._progress = ""
         self._is_throttled = False
 
@@ -326,11 +326,11 @@ class Attempt(DeliveryRun):
             return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
         if failure.outcome == "incompatible":
             self.consumer.log_incompatible(self.delivery, failure.text)
-        Failure.log(error, self.consumer.label, self.delivery)
         if failure.outcome in ("failed", "rejected") and (detector := self.consumer.runtime.interruptions):
             # A handler process has its own detector.
             self.signal_grace = failure.signal_grace if failure is error else detector.grace(error, self.began_at)
-            self._may_be_interrupted = self.signal_grace > 0
+            self._interruption_grace = self.signal_grace
+        Failure.log(error, self.consumer.label, self.delivery, may_requeue=is_likely(self._interruption_grace))
         return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
 
     def report(self) -> None:
@@ -339,12 +339,14 @@ class Attempt(DeliveryRun):
             runtime.tracker.discard(self)
         elif reason == "cancelled":
             runtime.tracker.settle(self, REVOKED)
-        elif self._may_be_interrupted and self.consumer.limiter.is_closed and self.ended_at < self.deadline:
+        elif self._interruption_grace and self.consumer.limiter.is_closed and self.ended_at < self.deadline:
             text = "requeuing a message whose handler failed at shutdown: message_id=%s"
             log.info(text, self.delivery.id, extra=self.log_fields())
             self.hand_back()
         elif self.has_begun:
             outcome = self._timeout_outcome if self.ended_at >= self.deadline else self._outcome
+            if is_likely(self._interruption_grace) and self.ended_at < self.deadline:
+                log_if_dead(self.consumer.label, self.delivery, outcome.name, outcome.error)
             line = self.consumer.limiter.line
             runtime.tracker.settle(self, outcome, is_timed=True, backlog=line.backlog() if line.has_processes else 0)
         elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):

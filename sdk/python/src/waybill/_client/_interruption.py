@@ -20,6 +20,11 @@ def grace_after_exit(code: object) -> float:
     return _LIKELY_GRACE if code in _SIGNAL_CODES else 0
 
 
+def is_likely(grace: float) -> bool:
+    """Report whether a failure with this grace period was caused by a signal that also stops workers."""
+    return grace >= _LIKELY_GRACE
+
+
 class Detector:
     """Observes the signals and subprocesses of the process that runs handlers. A successful run costs nothing."""
 

@@ -50,9 +50,9 @@ class Failure(Exception):
         return cls("rejected" if _is_rejection(error) else "failed", failure_text(error), delay)
 
     @staticmethod
-    def log(error: BaseException, label: str, delivery: Delivery) -> None:
+    def log(error: BaseException, label: str, delivery: Delivery, *, may_requeue: bool = False) -> None:
         if not isinstance(error, (Failure, Snooze, Incompatible)):
-            level, event = severity(delivery, is_rejected=_is_rejection(error))
+            level, event = severity(delivery, is_rejected=_is_rejection(error), may_requeue=may_requeue)
             text = f"{event}: %s message_id=%s attempt=%d%s"
             execution = f" execution={delivery.execution}" if delivery.execution else ""
             fields = _log_fields.of(delivery)
@@ -63,11 +63,22 @@ def _is_rejection(error: BaseException) -> bool:
     return isinstance(error, Reject) or IS_FINAL in vars(error)
 
 
-def severity(delivery: Delivery, *, is_rejected: bool = False) -> tuple[int, str]:
-    """Return the level and the text with which a failed attempt is logged. The mesh sends the notice of a timeout."""
-    if not delivery.cancel_reason and (is_rejected or 0 < delivery.max_retries <= delivery.attempt):
+def severity(delivery: Delivery, *, is_rejected: bool = False, may_requeue: bool = False) -> tuple[int, str]:
+    """Return the level and the text with which a failed attempt is logged. The mesh sends the notice of a timeout.
+
+    If a shutdown may still requeue the message, call `log_if_dead` once it has not.
+    """
+    is_last = is_rejected or 0 < delivery.max_retries <= delivery.attempt
+    if is_last and not delivery.cancel_reason and not may_requeue:
         return logging.ERROR, _DEAD_LETTER
     return logging.WARNING, "handler failed"
+
+
+def log_if_dead(label: str, delivery: Delivery, outcome: str, text: str) -> None:
+    """Log the dead letter of a failure that was logged with `may_requeue`, if it was the last."""
+    if severity(delivery, is_rejected=outcome == "rejected")[0] == logging.ERROR:
+        fields = _log_fields.of(delivery)
+        log.error(f"{_DEAD_LETTER}: %s message_id=%s error=%s", label, delivery.id, text, extra=fields)
 
 
 def log_notice(notice: Mapping[str, Any]) -> None:

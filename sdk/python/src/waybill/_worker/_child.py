@@ -25,7 +25,7 @@ from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Core
-from waybill._client._interruption import Detector
+from waybill._client._interruption import Detector, is_likely
 from waybill._client._publisher import Outgoing
 from waybill._client._wait import IS_IN_HANDLER
 from waybill._wire._concurrency import log, run_inline
@@ -205,7 +205,7 @@ class _Child:
             result = Failure.of(error)
             result.signal_grace = self.interruptions.grace(error, latest[STARTED_AT])
             if not delivery.cancel_reason:
-                Failure.log(error, handler._label, delivery)
+                Failure.log(error, handler._label, delivery, may_requeue=is_likely(result.signal_grace))
         self._current = self._task = delivery._on_progress = None
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()  # the process may be killed later

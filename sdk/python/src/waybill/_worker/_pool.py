@@ -15,7 +15,7 @@ from time import monotonic
 
 from waybill._client import _tracing
 from waybill._client._executor import Run, Succession
-from waybill._client._interruption import grace_after_exit
+from waybill._client._interruption import grace_after_exit, is_likely
 from waybill._client._line import Line
 from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
@@ -264,7 +264,7 @@ class Process:
         failure = Failure("failed", f"the handler's process exited with code {code}")
         failure.signal_grace = grace_after_exit(code)
         id, fields = current.delivery.id, current.run.log_fields()
-        level, event = severity(current.delivery)
+        level, event = severity(current.delivery, may_requeue=is_likely(failure.signal_grace))
         log.log(level, "%s: %s message_id=%s error=%s", event, current.label, id, failure, extra=fields)
         self._end(failure)
 
