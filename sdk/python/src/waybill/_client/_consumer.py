@@ -149,8 +149,8 @@ class Attempt(DeliveryRun):
     __slots__ = (
         "_flags",
         "_follow_ups",
-        "_is_throttled",
         "_interruption_grace",
+        "_is_throttled",
         "_outcome",
         "_progress",
         "_span",
