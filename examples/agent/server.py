@@ -38,13 +38,17 @@ def show(tenant: str, id: str) -> str:
 
 @app.post("/<tenant>/chats/<id>/<any(say, approve, refuse, cancel):action>")
 def change(tenant: str, id: str, action: str) -> ResponseReturnValue:
-    run = agent.app.execution(find(tenant, id).execution)
+    chat = find(tenant, id)
+    run = agent.app.execution(chat.execution)
     if action == "say":
         run.signal("message", request.form["text"], id=request.form["request_id"])  # a second submit changes nothing
     elif action == "cancel":
         run.cancel()
     else:
-        run.signal(f"approval-{request.form['turn']}", action == "approve")
+        turn = request.form.get("turn", 0, type=int)
+        if not chat.state_value or not 0 < turn <= chat.state_value["turns"]:  # the mesh would keep an early approval
+            abort(409)
+        run.signal(f"approval-{turn}", action == "approve")
     return redirect(url_for("show", tenant=tenant, id=id), 303)
 
 

@@ -43,6 +43,8 @@ def test_chat_is_found_approved_and_compensated(start, worker, tmp_path):
         assert post(f"{page}/say", text="reserve tea", request_id="1")[0] == 200
     await_text(page, "is asking after 2 turns")
     assert reserved() == b""
+    assert "refresh" not in fetch(page)[1]
+    assert post(f"{page}/approve", turn=6)[0] == 409
     assert [post(f"{page}/{action}", turn=2)[0] for action in ("approve", "approve", "refuse")] == [200, 200, 409]
     await_text(page, "is listening after 4 turns")
     assert "tea is reserved." in fetch(page)[1]
