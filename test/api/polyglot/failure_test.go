@@ -69,7 +69,7 @@ func TestTypeScript_FetchFailuresAreLoggedAndHaveDistinctCauses(t *testing.T) {
 	lines := bufio.NewScanner(stdout)
 	for range 6 {
 		var line struct{ Message, Error, Stack string }
-		if !lines.Scan() || json.Unmarshal(lines.Bytes(), &line) != nil || line.Message != "handler failed" || !roots.MatchString(line.Error) || line.Stack == "" {
+		if !lines.Scan() || json.Unmarshal(lines.Bytes(), &line) != nil || line.Message != "message is dead-lettered" || !roots.MatchString(line.Error) || line.Stack == "" {
 			t.Fatalf("got the log line %q, want a failure with its root cause and stack", lines.Text())
 		}
 	}

@@ -138,6 +138,7 @@ def test_async_client_is_shared_and_dropped_sessions_cost_no_attempt(shop, handl
         assert len(shop.database.execute(drop).fetchall()) == 2  # one each for the def and the async def tasks
     assert len(set(warehouse.clients)) < len(warehouse.clients) == 20
     assert "handler failed" not in handlers.log.read_text()
+    assert "dead-lettered" not in handlers.log.read_text()
 
     shop.manage("shell", "-c", NEW_QUEUE)
     until(lambda: len(warehouse.clients) == 21)
