@@ -72,7 +72,8 @@ func TestFrame_AnnouncesSnooze(t *testing.T) {
 func TestPrefetch_KeepsQueueGuarantees(t *testing.T) {
 	for options, want := range map[protocol.QueueOptions]int{
 		{}: 4, {QueueConcurrency: 2}: 2, {Type: protocol.TypeFIFO, Serial: protocol.Some(true)}: 1,
-		{MaxPriority: 3}: 1, {RateLimit: "100000/1s"}: 1, {GroupRateLimit: "100000/1s"}: 1,
+		{MaxPriority: 3}: 4, {RateLimit: "100000/1s"}: 4, {GroupRateLimit: "100000/1s"}: 4,
+		{RateLimit: "1000/1s"}: 3, {RateLimit: "300/1s,burst=10"}: 1, {GroupRateLimit: "300/1s,burst=10"}: 1,
 	} {
 		f := newPrefetchFixture(t)
 		f.Queues.SetOptions("q", wire.StoredOptions{QueueOptions: options, UpdatedAt: time.Unix(2, 0)})
@@ -89,7 +90,6 @@ func TestPrefetch_KeepsQueueGuarantees(t *testing.T) {
 
 func TestPrefetch_SkipsUnsuitableMessages(t *testing.T) {
 	for name, change := range map[string]func(*broker.Entry){
-		"unique":  func(e *broker.Entry) { e.Unique = true },
 		"large":   func(e *broker.Entry) { e.Size = 3 << 20 },
 		"suspect": func(e *broker.Entry) { e.SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold}) },
 	} {
@@ -97,6 +97,12 @@ func TestPrefetch_SkipsUnsuitableMessages(t *testing.T) {
 		change(f.enqueue(5)[2])
 		shardtest.Equal(t, "deliveries before the message that is "+name, len(f.receive()), 2)
 	}
+}
+
+func TestPrefetch_IncludesMessageWithUniqueKey(t *testing.T) {
+	f := newPrefetchFixture(t)
+	f.enqueue(5)[2].Unique = true
+	shardtest.Equal(t, "deliveries", len(f.receive()), 4)
 }
 
 func TestPrefetch_PrefersIdleWorker(t *testing.T) {
