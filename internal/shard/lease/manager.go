@@ -123,7 +123,6 @@ type Manager struct {
 	runners     map[string]*runner
 	leaving     map[string]*runner  // released locally but not yet in the lease table
 	held        map[string]bool     // ledgers assigned to this instance at the last renewal
-	table       table               // as of the last renewal
 	successors  map[string][]string // see PrepareSuccessors
 	orphans     []string            // readiness messages for ledgers without a live owner
 	others      int                 // number of other live instances

@@ -70,7 +70,7 @@ func (m *Manager) renew(ctx context.Context) error {
 	if len(closed)+len(failed) > 0 {
 		m.notifyPeers()
 	}
-	m.others, m.table = m.peers.countAlive(), now
+	m.others = m.peers.countAlive()
 	m.applyAssignments(&now, surplus)
 	return nil
 }

@@ -178,13 +178,10 @@ func (m *Manager) PrepareSuccessors(ctx context.Context) error {
 	if m.Disrupted() {
 		return nil
 	}
-	m.mu.Lock()
-	plan := m.table.successors(m.o.Instance, m.all)
-	m.mu.Unlock()
 	ctx, cancel := preloadContext(ctx)
 	defer cancel()
 	var requests sync.WaitGroup
-	for instance, names := range plan {
+	for instance, names := range m.planSuccessors(ctx) {
 		requests.Go(func() {
 			if awaitPreloads(ctx, func() string { return m.requestPreloads(ctx, instance, names) }) {
 				m.mu.Lock()
@@ -195,6 +192,16 @@ func (m *Manager) PrepareSuccessors(ctx context.Context) error {
 	}
 	requests.Wait()
 	return nil
+}
+
+// planSuccessors reads the lease table, because ledgers may have moved since the last renewal. A plan from that renewal
+// could give an instance more than its share, and the surplus would then move again, without a preload.
+func (m *Manager) planSuccessors(ctx context.Context) map[string][]string {
+	var t table
+	if _, err := m.read(ctx, &t); err != nil {
+		return nil
+	}
+	return t.successors(m.o.Instance, m.all)
 }
 
 func (m *Manager) requestPreloads(ctx context.Context, instance string, names []string) string {
