@@ -1274,6 +1274,7 @@ components:
         Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
         Waybill-Results: {type: string, description: "In the message of a join: the `join` of a ResultsRequest."}
         Waybill-Result-Count: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the number of results."}
+        Waybill-Results-Page: {type: string, description: "In the message of a small join, and only in a delivery frame: a ResultsPage with all results, in JSON."}
         Waybill-Results-Omitted: {type: string, const: "true", description: "In a final stage whose execution has not kept all results. It replaces Waybill-Results and Waybill-Result-Count."}
         Waybill-Signal: {type: string, description: "In the message of a wait: the name of the signal that has arrived."}
         Waybill-Skipped: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the skipped items at any depth; omitted if 0."}

@@ -12,9 +12,9 @@ import (
 // Results gives the handler of a JoinStage the results of its join's members, in no promised order. A member without a
 // result, or with a nil pointer, has none. An inner join contributes only the result of its own message.
 //
-// Each iteration reads the results from the mesh, one page at a time, and outlasts outages until the delivery ends. An
-// error is its last value, and settles the message even if the handler ignores it, so partial data never becomes a result.
-// A result that T cannot hold hands the message back (see [client.Incompatible]).
+// Small results come with the delivery. Each iteration reads any others from the mesh, one page at a time, and outlasts
+// outages until the delivery ends. An error is its last value, and settles the message even if the handler ignores it, so
+// partial data never becomes a result. A result that T cannot hold hands the message back (see [client.Incompatible]).
 type Results[T any] struct {
 	// Count is the number of results.
 	Count int

@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"iter"
 	"strconv"
@@ -94,7 +96,8 @@ func (d *Delivery) countHeader(name string) int {
 }
 
 // Results iterates over the results of the members of the message's join, in no promised order. Empty results are omitted.
-// Each iteration reads them from the mesh, one page at a time, and outlasts outages until ctx or the delivery ends.
+// Unless they came with the delivery, each iteration reads them from the mesh, one page at a time, and outlasts outages until
+// ctx or the delivery ends.
 //
 // An error is the last value. The handler must return it, because the results are then incomplete. Unless HasResults is
 // true, that error rejects the message.
@@ -141,6 +144,10 @@ func yieldPages(count int, fetch func(cursor string) (clientwire.ResultsPage, er
 }
 
 func (d *Delivery) fetchResults(ctx context.Context, cursor string) (page clientwire.ResultsPage, _ error) {
+	if delivered := d.Header(clientwire.HeaderResultsPage); delivered != "" && cmp.Or(ctx.Err(), d.handlerCtx.Err()) == nil {
+		err := json.Unmarshal([]byte(delivered), &page)
+		return page, err
+	}
 	q := statusRequest{
 		action: "read the results of execution " + d.Execution, subject: clientwire.SubjectExecutionResults + d.Execution,
 		body: clientwire.ResultsRequest{Join: d.Header(clientwire.HeaderResults), Cursor: cursor},

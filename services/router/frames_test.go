@@ -1,6 +1,7 @@
 package router_test
 
 import (
+	"maps"
 	"strconv"
 	"testing"
 
@@ -37,10 +38,9 @@ func (p *fakeWorker) unpackFrame(m *nats.Msg) {
 			p.f.Errorf("invalid frame: epoch %d, subscription %s, error %v", epoch, d.Subscription, err)
 			return
 		}
-		p.deliveries <- &nats.Msg{
-			Subject: m.Subject, Reply: clientwire.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body,
-			Header: nats.Header{protocol.HeaderAttempt: {strconv.FormatUint(uint64(d.Attempt), 10)}, protocol.HeaderMessageID: {d.ID.String()}},
-		}
+		header := nats.Header{protocol.HeaderAttempt: {strconv.FormatUint(uint64(d.Attempt), 10)}, protocol.HeaderMessageID: {d.ID.String()}}
+		maps.Copy(header, d.Headers)
+		p.deliveries <- &nats.Msg{Subject: m.Subject, Reply: clientwire.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body, Header: header}
 	}
 }
 

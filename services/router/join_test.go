@@ -2,6 +2,8 @@ package router_test
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/json"
 	"math"
 	"slices"
 	"strconv"
@@ -107,6 +109,39 @@ func TestJoin_PagesSurviveFailoverAndAreDeleted(t *testing.T) {
 	sums.finish(m, nil)
 	f.await("the deletion of the results", func() bool { return f.quotaGauge("memory_quota_ratio") < before/50 })
 	f.awaitSuccess(n + 2)
+}
+
+func TestJoin_OnlySmallResultsComeWithDelivery(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ members, size, wantDelivered int }{
+		"small": {3, 1, 3}, "one is large": {1, 5000, 0}, "many": {65, 2, 0}, "larger than a frame": {10, 3000, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			f.startRouter("a", nil)
+			items, sums := f.startSilentWorker("item"), f.framedWorker(queueOf("sum"), nil)
+			f.emitFromFirst(joinOf(c.members))
+			for range c.members {
+				m := items.next()
+				items.finish(m, padded(m.Data, c.size))
+			}
+			m := sums.next()
+			var page clientwire.ResultsPage
+			f.must(json.Unmarshal([]byte(cmp.Or(m.Header.Get(clientwire.HeaderResultsPage), "{}")), &page))
+			if len(page.Results) != c.wantDelivered || page.Next != "" {
+				t.Errorf("got %d results and the cursor %q in the delivery, want only %d results", len(page.Results), page.Next, c.wantDelivered)
+			}
+			for i, r := range page.Results {
+				if want := strconv.Itoa(i + 1); r.Route != "item" || string(r.Data) != want {
+					t.Errorf("got the result %q of %s, want %s of item", r.Data, r.Route, want)
+				}
+			}
+			if sum, _ := f.sumPage(m, ""); sum != c.members*(c.members+1)/2 {
+				t.Errorf("got the sum %d from a request, want that of 1 to %d", sum, c.members)
+			}
+		})
+	}
 }
 
 func TestJoin_ResultIsResentAfterFailover(t *testing.T) {

@@ -61,6 +61,9 @@ const (
 	// HeaderResultsOmitted is "true" for a final stage whose execution has not kept all results. It replaces HeaderResults
 	// and HeaderResultCount.
 	HeaderResultsOmitted = "Waybill-Results-Omitted"
+	// HeaderResultsPage is a ResultsPage with all results, in JSON. A delivery in a frame can have it if they are small, which
+	// saves the ResultsRequest. It is not stored with the message.
+	HeaderResultsPage = "Waybill-Results-Page"
 )
 
 // SubjectExecutionResults is followed by <execution id>, and any router serves it: ResultsRequest → ResultsPage. The

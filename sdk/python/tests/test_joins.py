@@ -142,6 +142,12 @@ class ResultsTest(unittest.TestCase):
     def test_empty_join_sends_no_request(self):
         self.assertEqual((self.read(total, 0), self.fetch.call_count), (b"0", 0))
 
+    def test_results_in_delivery_need_no_request(self):
+        whole = '{"results": [{"route": "a.item", "data": "NQ=="}]}'
+        headers = {"Waybill-Results": "j", "Waybill-Result-Count": "1", "Waybill-Results-Page": whole}
+        with mock.patch.object(Reader, "_try_fetch", side_effect=AssertionError):
+            self.assertEqual(total._run(waybill.Delivery(b"", headers=headers)), b"5")
+
     def test_incomplete_results_fail_handler_that_catches_error(self):
         self.assertRaisesRegex(WaybillError, "returned 1 results", self.read, total, 2, page(item=b"1"))
         self.assertRaisesRegex(WaybillError, "returned 2 results", self.read, total, 1, page(item=b"1", other=b"1"))

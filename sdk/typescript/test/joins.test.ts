@@ -163,6 +163,12 @@ test("an empty join needs no connection", async () => {
   assert.equal((await deliver(sum, { data: Buffer.from('{"n":1}'), headers })).result, "[1,0,2]");
 });
 
+test("results that came with the delivery need no connection", async () => {
+  const page = JSON.stringify({ results: [{ route: "joins.item", data: btoa("5") }] });
+  const headers = { "Waybill-Results": "7", "Waybill-Result-Count": "1", "Waybill-Results-Page": page };
+  assert.equal((await deliver(sum, { data: Buffer.from('{"n":1}'), headers })).result, "[6,1,0]");
+});
+
 test("paging outlasts an outage, and detects a missing result", async () => {
   const fake = new FakeConnection();
   const wire = wireDelivery({ headers: { "Waybill-Results": "7", "Waybill-Result-Count": "2" } });

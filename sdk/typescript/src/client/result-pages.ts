@@ -51,13 +51,15 @@ export class ResultPages {
     } while (cursor);
   }
 
-  /** Repeats the request during an outage, until the delivery ends. */
+  /** Returns the page that came with the delivery, if any. Repeats the request during an outage, until the delivery ends. */
   async #request(cursor: string | undefined): Promise<Page> {
     const { execution, signal, followUps } = this.delivery;
     const action = `read the results of execution ${execution}`;
     const body = { join: this.join, cursor };
     for (; !followUps.hasEnded; await sleep(pauseMs, signal)) {
       signal.throwIfAborted();
+      const delivered = this.delivery.meshHeader("Waybill-Results-Page");
+      if (delivered) return JSON.parse(delivered) as Page;
       try {
         const { connection } = await this.link();
         const limit = limitOf(requestTimeoutMs, signal);

@@ -2,10 +2,12 @@ package delivery
 
 import (
 	"errors"
+	"maps"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -55,6 +57,12 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	}
 	if item.PayloadLimit = sn.PayloadLimit; len(sn.Stores.Remotes) == 0 {
 		item.PayloadLimit = min(sn.PayloadLimit, sn.BuiltinPayloadLimit)
+	}
+	if membership.Consumes != 0 && headers[clientwire.HeaderResults] != nil {
+		if page := sn.JoinResults(d.Queue.Name, membership.Consumes, maxFrameBytes-item.Size()); page != "" {
+			item.Headers = maps.Clone(headers)
+			item.Headers[clientwire.HeaderResultsPage] = []string{page}
+		}
 	}
 	fr := sn.frameFor(c.FrameSubject, item.Size())
 	fr.buf = frame.AppendDelivery(fr.buf, &item)

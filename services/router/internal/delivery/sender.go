@@ -40,6 +40,8 @@ type Sender struct {
 	Conn          shardenv.Conn
 	// JoinRoute is join.Table.RouteOf.
 	JoinRoute func(memberQueue string, number uint64) string
+	// JoinResults is join.Table.CachedPage.
+	JoinResults func(queueName string, number uint64, room int) string
 	// PayloadLimit and BuiltinPayloadLimit are the maximum payload sizes in bytes, on any broker and on builtin.
 	PayloadLimit, BuiltinPayloadLimit uint32
 

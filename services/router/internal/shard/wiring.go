@@ -82,7 +82,7 @@ func (sh *shard) wireDelivery() {
 		Traces:        delivery.Traces{Tracer: sh.env.Tracer, Stores: &sh.stores, Executions: &sh.executions},
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
 		Quarantine: &sh.quarantine, PayloadLimit: uint32(sh.env.PayloadLimit),
-		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn, JoinRoute: sh.joins.RouteOf,
+		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn, JoinRoute: sh.joins.RouteOf, JoinResults: sh.joins.CachedPage,
 	}
 	sh.outcomes = delivery.Outcomes{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import contextlib
+import json
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
@@ -160,8 +161,11 @@ class Reader:
             request = {"join": self._join, "cursor": cursor}
 
     async def _fetch(self, waiter: Waiter, request: dict[str, str]) -> dict[str, Any]:
-        """Return a page. It repeats the connection and the request until the delivery ends."""
+        """Return a page. Unless it came with the delivery, repeat the request until the delivery ends."""
         while not self._has_ended():
+            if delivered := self._scope.delivery.headers.get("Waybill-Results-Page"):
+                whole: dict[str, Any] = json.loads(delivered)
+                return whole
             try:
                 if (page := await self._try_fetch(waiter, request)) is not None:
                     return page

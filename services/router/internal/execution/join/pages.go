@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"strconv"
 	"strings"
 	"time"
@@ -85,13 +86,38 @@ func (t *Table) Page(ctx context.Context, q clientwire.ResultsRequest) (clientwi
 				refusal = cmp.Or[error](refusal, err, errNoResults)
 				return
 			}
-			page.Results[i] = protocol.StageResult{Route: scope.Template(e.Queue.Name), Data: m.Body}
+			page.Results[i] = stageResult(e, m)
 		}, done)
 	})
 	if err != nil {
 		return clientwire.ResultsPage{}, err
 	}
 	return page, refusal
+}
+
+func stageResult(e *ledger.Entry, m *message.Message) protocol.StageResult {
+	return protocol.StageResult{Route: scope.Template(e.Queue.Name), Data: m.Body}
+}
+
+// CachedPage returns the value of clientwire.HeaderResultsPage for the message of a join. It returns "" unless the join has
+// results, all of them are in the body cache, and they fit into room bytes.
+func (t *Table) CachedPage(queueName string, number uint64, room int) string {
+	j := t.lookup(scope.ExecutionOf(queueName), number)
+	if j == nil || j.resultCount == 0 || j.resultCount > maxCachedResults || pageLength(j.results, room) != j.resultCount {
+		return ""
+	}
+	page := clientwire.ResultsPage{Results: make([]protocol.StageResult, j.resultCount)}
+	for i, e := range j.results {
+		m := t.Ledger.Message(e)
+		if m == nil {
+			return ""
+		}
+		page.Results[i] = stageResult(e, m)
+	}
+	if encoded, err := json.Marshal(page); err == nil && len(encoded) <= room {
+		return string(encoded)
+	}
+	return ""
 }
 
 var errNoResults = protocol.Errorf(protocol.CodeNotFound,
