@@ -1,5 +1,5 @@
-// Package filestore verifies and repairs the files of the embedded nats-server. No other package knows their format,
-// which is private to the server and can change with any release.
+// Package filestore verifies and repairs the files of the embedded nats-server, and classifies the messages of its log. No
+// other package knows that format or those texts, which are private to the server and can change with any release.
 //
 // The server truncates a block at the first record that it cannot read, and accepts missing blocks. That is correct
 // for the unsynced writes that a power failure loses. Anywhere else it drops confirmed data, and a Raft leader passes

@@ -3,7 +3,6 @@ package natsserver
 import (
 	"cmp"
 	"context"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -60,7 +59,7 @@ func (s *Server) writeError() string {
 		return "JetStream is disabled"
 	}
 	for _, problem := range s.healthProblems() {
-		if strings.Contains(problem, "write error") {
+		if filestore.IsWriteError(problem) {
 			return problem
 		}
 	}

@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
-	"slices"
-	"strings"
 	"sync/atomic"
 
-	"github.com/nats-io/nats-server/v2/server"
-
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
 
@@ -30,103 +27,60 @@ type logger struct {
 	duplicateName atomic.Bool // a cluster node with this server's name has connected
 }
 
-// writeErrorMarker appears, in either case, in the message that the server logs when it cannot write a file of a stream
-// or Raft group. The server keeps running, but that stream or group rejects writes until a restart.
-const writeErrorMarker = "critical write error"
-
-// applyErrorFormat begins the message that the server logs, on the goroutine of a replica, when it cannot apply an entry
-// of the Raft log.
-const applyErrorFormat = "Error applying stream entries"
-
-// duplicateNameFormat is the message that the server logs when a node with its own name connects.
-const duplicateNameFormat = "Remote server has a duplicate name"
-
-// routeErrorFormat begins the message that the server logs when it cannot reach a peer. Its first
-// argument is the number of the attempt.
-const routeErrorFormat = "Error trying to connect to route"
-
-// newReplicaFormat begins the warning that the server logs when it copies a stream to a new replica,
-// as it does after every restore and node replacement.
-const newReplicaFormat = "Catchup for stream '%s > %s' resetting first sequence"
-
-// healthCheckMarker appears, in either case, in the warnings about a lagging replica that a health check causes.
-const healthCheckMarker = "health check"
-
-// clientMarker appears in every message about one client, which can cause such messages at will.
-// The server even includes the client's name and input in the format string.
-const clientMarker = " - cid:"
-
-// routeMarker appears in every message about one route.
-const routeMarker = " - rid:"
-
-// routineWarnings are the prefixes of warnings that a cluster node logs at a normal start or stop.
-var routineWarnings = []string{
-	"Plaintext passwords detected", // the random password from addSystemUser
-	"Waiting for routing to be established",
-	"JetStream has not established contact with a meta leader",
-	"Metalayer blocking snapshot",
-}
-
 func newLogger(log *slog.Logger, onProblem func(text string)) *logger {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	return &logger{log: log, clients: logthrottle.New(log), onProblem: onProblem, writeFailed: make(chan struct{})}
 }
 
-func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
-func (l *logger) Debugf(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
-func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
-func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
+func (l *logger) Noticef(format string, v ...any) { l.Debugf(format, v...) }
+func (l *logger) Tracef(format string, v ...any)  { l.Debugf(format, v...) }
+func (l *logger) Warnf(format string, v ...any)   { l.report(slog.LevelWarn, format, v) }
+func (l *logger) Errorf(format string, v ...any)  { l.report(slog.LevelError, format, v) }
 
-func (l *logger) Errorf(format string, v ...any) {
-	// Nodes start in any order and restart one at a time, so only a lasting failure is a warning.
-	if strings.HasPrefix(format, routeErrorFormat) && len(v) == 2 {
-		level := slog.LevelWarn
-		if v[0] == 1 {
+func (l *logger) Debugf(format string, v ...any) {
+	if l.log.Enabled(context.Background(), slog.LevelDebug) {
+		writeLog(l.log, slog.LevelDebug, fmt.Sprintf(format, v...))
+	}
+}
+
+func (l *logger) Fatalf(format string, v ...any) {
+	l.report(slog.LevelError, format, v)
+	l.firstFatal.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))
+}
+
+// report logs a warning or an error, and records those on which the node must act.
+func (l *logger) report(level slog.Level, format string, v []any) {
+	kind, text := filestore.KindOfLog(format, v...), fmt.Sprintf(format, v...)
+	switch kind {
+	case filestore.LogRoutine:
+		writeLog(l.log, slog.LevelDebug, text)
+		return
+	case filestore.LogClient:
+		writeLog(l.clients, level, text)
+		return
+	case filestore.LogUnreachablePeer:
+		if level = slog.LevelWarn; v[0] == 1 { // nodes start in any order and restart one at a time
 			level = slog.LevelInfo
 		}
 		l.log.Log(context.Background(), level, "peer is unreachable", "attempts", v[0], "error", v[1])
 		return
-	}
-	if strings.Contains(strings.ToLower(format), writeErrorMarker) && !strings.Contains(format, clientMarker) &&
-		l.writeError.CompareAndSwap(nil, new(fmt.Sprintf(format, v...))) {
-		close(l.writeFailed)
-	}
-	if strings.Contains(format, duplicateNameFormat) && !strings.Contains(format, clientMarker) {
+	case filestore.LogWriteError:
+		if l.writeError.CompareAndSwap(nil, &text) {
+			close(l.writeFailed)
+		}
+	case filestore.LogDuplicateName:
 		l.duplicateName.Store(true)
+	case filestore.LogApplyError, filestore.LogOther:
 	}
-	l.logf(slog.LevelError, format, v)
-	if strings.HasPrefix(format, applyErrorFormat) && l.writeError.Load() != nil && !strings.Contains(format, clientMarker) {
+	l.onProblem(text)
+	writeLog(l.log, level, text)
+	if kind == filestore.LogApplyError && l.writeError.Load() != nil {
 		// On a full disk, the server would skip the entry, find the gap at the next one and delete the Raft log. Ending the
 		// goroutine stops the replica with its files intact, as the server does after any other write error.
 		runtime.Goexit()
 	}
 }
 
-func (l *logger) Fatalf(format string, v ...any) {
-	l.logf(slog.LevelError, format, v)
-	text := fmt.Sprintf(format, v...)
-	l.firstFatal.CompareAndSwap(nil, &text)
-}
-
-func (l *logger) logf(level slog.Level, format string, v []any) {
-	if level < slog.LevelWarn && !l.log.Enabled(context.Background(), level) {
-		return
-	}
-	log, text := l.log, fmt.Sprintf(format, v...)
-	if strings.HasPrefix(format, newReplicaFormat) || strings.Contains(strings.ToLower(text), healthCheckMarker) ||
-		slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
-		level = slog.LevelDebug
-	}
-	if strings.Contains(text, routeMarker) && strings.Contains(text, server.ErrAuthentication.Error()) {
-		level = slog.LevelDebug // routeGuard logs the refusals that matter, with their cause
-	}
-	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
-		log = l.clients
-		if strings.Contains(text, server.ErrAuthentication.Error()) {
-			level = slog.LevelDebug // package natslogin logs refused logins, with their cause
-		}
-	} else if level >= slog.LevelWarn {
-		l.onProblem(text)
-	}
+func writeLog(log *slog.Logger, level slog.Level, text string) {
 	log.Log(context.Background(), level, "nats-server log", "text", text)
 }
