@@ -1,6 +1,6 @@
 # Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed, and each soak part four
 # times. The parts are listed in test/make. Every run also tests the Helm chart in a kind cluster, and checks the Go
-# code for known vulnerabilities.
+# code for known vulnerabilities. The scheduled runs test the SDKs with the latest NATS clients too.
 name: Scheduled tests
 
 on:
@@ -91,6 +91,22 @@ jobs:
           check-latest: true # the standard library of a release
           cache: false
       - run: make vulncheck
+
+  latest-nats-clients:
+    if: github.event_name == 'schedule' # a new client must not block a release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    container:
+      image: golang:1.27-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # some tests run the programs of the last release
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: test/make/update-nats-clients.sh
+      - run: test/make/run-parts.sh test test-languages
 
   kubernetes:
     runs-on: ubuntu-24.04 # includes Docker, kind, kubectl and Helm
