@@ -72,8 +72,8 @@ type Finder struct {
 type lookup struct {
 	*Finder
 	Request
+	watcher
 
-	changed chan struct{} // see Table.watch
 	// loaded is the last entry whose payload was read, and payload is the result of that read.
 	loaded  *broker.Entry
 	payload []byte
@@ -83,8 +83,8 @@ type lookup struct {
 
 // Status serves a Request. It must not be called on the shard's goroutine.
 func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
-	l := &lookup{Finder: f, Request: q, changed: make(chan struct{}, 1)}
-	defer f.Handle.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
+	l := &lookup{Finder: f, Request: q, watcher: watcher{changed: make(chan struct{}, 1)}}
+	defer f.Handle.Post(func() { f.Table.watches.remove(q.MessageID, &l.watcher) })
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
 	mayWait := q.WaitMs > 0
 	for {
@@ -134,6 +134,9 @@ func (l *lookup) resolve(ctx context.Context) (protocol.MessageStatus, error) {
 // search queries the shard and, if necessary, the other services. isCertain is false if the message has moved meanwhile,
 // or if its queue is still being indexed.
 func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertain bool, _ error) {
+	if s := l.success.Load(); s != nil {
+		return *s, true, nil
+	}
 	var local protocol.MessageStatus
 	var refusal error
 	var isIndexed bool
@@ -187,7 +190,7 @@ func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ p
 			l.Table.Cancelled(l.Queue, l.MessageID)
 		}
 		absent <- l.stateIfAbsent()
-		if local.State != "" || l.Table.uncommitted == 0 || stores.AfterCommit(l.Ledger, done) != nil {
+		if local.State != "" || len(l.Table.watches.staged) == 0 || stores.AfterCommit(l.Ledger, done) != nil {
 			done()
 		}
 	})
@@ -225,7 +228,7 @@ func (l *lookup) stateIfAbsent() protocol.MessageState {
 
 // inspect calls done with the status of the message in the shard, which has no State if there is none.
 func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
-	l.Table.watch(l.MessageID, l.changed)
+	l.Table.watches.add(l.MessageID, &l.watcher)
 	select {
 	case <-l.changed:
 	default:

@@ -55,15 +55,14 @@ type Table struct {
 	// PerUser is set on a mesh with authentication, where a result counts toward the user of its message.
 	PerUser bool
 
-	byQueue     map[string]*queueResults
-	usage       wire.Usage
-	uncommitted int   // results that are staged
-	nextSweep   int64 // Unix nanoseconds; 0 if there is no result
-	lastSweep   int64
-	isMoving    bool
-	horizons    horizons
-	watches     map[protocol.MessageID][]chan struct{}
-	scratch     message.Message // saves an allocation per result
+	byQueue   map[string]*queueResults
+	usage     wire.Usage
+	nextSweep int64 // Unix nanoseconds; 0 if there is no result
+	lastSweep int64
+	isMoving  bool
+	horizons  horizons
+	watches   watches
+	scratch   message.Message // saves an allocation per result
 }
 
 // queueResults holds the results of one queue.
@@ -77,7 +76,7 @@ type queueResults struct {
 
 // Open prepares the table for use, and indexes the results that the ledger holds.
 func (t *Table) Open(stored iter.Seq[*ledger.Entry]) {
-	t.byQueue, t.watches = make(map[string]*queueResults), make(map[protocol.MessageID][]chan struct{})
+	t.byQueue, t.watches.byID = make(map[string]*queueResults), make(map[protocol.MessageID][]*watcher)
 	t.MarkAllUncertain()
 	for e := range stored {
 		t.add(e)
@@ -170,7 +169,7 @@ func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) me
 func (t *Table) finish(id protocol.MessageID, q *queue.Queue, payload []byte, meta message.Meta) {
 	if !q.KeepsResults() || !t.stage(id, payload, &meta) {
 		t.horizons.raise(q.Name, publishTime(id))
-		t.notify(id)
+		t.watches.notify(id)
 	}
 }
 
@@ -180,8 +179,8 @@ func (t *Table) stage(id protocol.MessageID, output []byte, meta *message.Meta) 
 	if t.Ledger.StoreResult(&t.scratch, *meta) != nil {
 		return false
 	}
-	t.uncommitted++
-	if len(t.watches[id]) > 0 {
+	t.watches.stage(&t.scratch, meta)
+	if t.watches.has(id) {
 		t.Ledger.Flush()
 	}
 	return true
@@ -192,10 +191,9 @@ func (t *Table) Committed(c *ledger.Commit) {
 	if c.Kind != ledger.KindAccept {
 		return
 	}
-	t.uncommitted--
 	e := c.Entries[0]
 	r := t.add(e)
-	t.notify(e.ID)
+	t.watches.commit(e.ID, t.lookUp(r, e.ID) == e)
 	if q := t.Queues.Lookup(e.Queue.Name); q != nil && q.KeepsResults() {
 		if limit := q.Policy.ResultMaxBytes; limit > 0 || !t.History.IsEnabled() {
 			t.trim(e.Queue.Name, r, cmp.Or(limit, clientwire.DefaultResultMaxBytes))
@@ -241,7 +239,7 @@ func (t *Table) Resumed(name string, id protocol.MessageID, generation uint32) {
 			t.delete(r, e)
 		}
 	}
-	t.notify(id)
+	t.watches.notify(id)
 }
 
 // find returns the unexpired result of a message, or nil.
@@ -327,28 +325,6 @@ func (t *Table) NextDeadline() int64 {
 		return clock.Never
 	}
 	return t.Clock.Now + t.nextSweep - t.Clock.Wall
-}
-
-// watch makes the table signal c whenever a message joins the shard or finishes, until unwatch is called.
-func (t *Table) watch(id protocol.MessageID, c chan struct{}) {
-	if !slices.Contains(t.watches[id], c) {
-		t.watches[id] = append(t.watches[id], c)
-	}
-}
-
-func (t *Table) unwatch(id protocol.MessageID, c chan struct{}) {
-	if t.watches[id] = slices.DeleteFunc(t.watches[id], func(x chan struct{}) bool { return x == c }); len(t.watches[id]) == 0 {
-		delete(t.watches, id)
-	}
-}
-
-func (t *Table) notify(id protocol.MessageID) {
-	for _, c := range t.watches[id] {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
-	}
 }
 
 // MarkUncertain records that messages of a queue were deleted without a result.
