@@ -224,7 +224,7 @@ export async function runHandler<I, R>(
   const abort = new LazyAbort();
   const cancel = () => abort.abort("cancelled", "the message was cancelled");
   const origin = isStage ? { execution, route: fullName } : {};
-  const report = (json: string) => progress.push(JSON.parse(json));
+  const report = (json: string) => progress.push(jsonCodec.decode(Buffer.from(json)));
   const scope = { hasEnded: false, logFields: () => deliveryFields({ source: fullName, origin, wire }) };
   if (signal?.aborted) cancel();
   signal?.addEventListener("abort", cancel);

@@ -62,7 +62,7 @@ test("a dead job reports its error", async () => {
 test("a running job shows its progress, outlasts a wait, and can be cancelled", async () => {
   const [started, aborted] = [Promise.withResolvers<void>(), Promise.withResolvers<unknown>()];
   await worker.handle("default", "hold", async (_, { job, signal }) => {
-    job?.setProgress({ done: 1 });
+    job?.setProgress({ done: 1, id: 9007199254740993n });
     started.resolve();
     aborted.resolve(await once(signal, "abort"));
     signal.throwIfAborted();
@@ -71,7 +71,7 @@ test("a running job shows its progress, outlasts a wait, and can be cancelled", 
   await started.promise;
   await assert.rejects(handle.result({ timeoutMs: 100 }), /TIMEOUT.*state is running/);
   await assert.rejects(handle.result({ signal: AbortSignal.timeout(10) }), { name: "TimeoutError" });
-  assert.deepEqual((await handle.status()).progress, { done: 1 });
+  assert.deepEqual((await handle.status()).progress, { done: 1, id: 9007199254740993n });
   assert.deepEqual((await handle.status({ payload: true })).payload, Buffer.from("{}"));
   await handle.cancel();
   await aborted.promise;

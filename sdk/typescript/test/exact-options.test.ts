@@ -1,4 +1,4 @@
-// State values, the arguments of end jobs and the inputs of schedules follow the rules of a payload.
+// State values, progress, the arguments of end jobs and the inputs of schedules follow the rules of a payload.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,6 +20,16 @@ test("a state value is kept exactly or refused", async () => {
   for (const x of inexact) await assert.rejects(stateOf({ x }), refusal);
   assert.deepEqual(await stateOf(exact), exact);
   assert.equal(await stateOf(undefined), null);
+});
+
+test("progress is kept exactly or refused", async () => {
+  const progressOf = async (value: unknown) => {
+    const report = createApp("shop").job("report", {}, (_: object, { setProgress }) => setProgress(value));
+    return (await runHandler(report, {})).progress;
+  };
+  for (const x of inexact) await assert.rejects(progressOf({ x }), refusal);
+  assert.deepEqual(await progressOf(exact), [exact]);
+  assert.deepEqual(await progressOf(undefined), [null]);
 });
 
 test("the arguments of an end job are kept exactly or refused, with and without an app", () => {

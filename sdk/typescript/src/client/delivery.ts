@@ -1,5 +1,5 @@
 import { type Limit, limitOf } from "../wire/async.js";
-import { encodePayload, encodeWith, nativeCodec, type Payload } from "../wire/codec.js";
+import { encodePayload, nativeCodec, type Payload } from "../wire/codec.js";
 import {
   errorText,
   HandlerAbortError,
@@ -77,7 +77,8 @@ export interface Delivery {
    * Makes a JSON value the `progress` in the message's status. It does not wait for the mesh, and sends at most ten
    * values a second, including the latest. It has no effect after the handler has ended.
    *
-   * @throws INVALID_ARGS if the value has no JSON encoding, and PAYLOAD_TOO_LARGE above 4 KiB.
+   * @throws PAYLOAD_TOO_LARGE above 4 KiB, and INVALID_ARGS if JSON would change the value, as it would a `Map`, a
+   * `Date` or `NaN`.
    */
   setProgress(value: unknown): void;
   /**
@@ -251,16 +252,14 @@ export class ReceivedDelivery implements Delivery {
   }
 
   setProgress(value: unknown): void {
-    this.#reportProgress(
-      limited("progress", encodeWith(nativeCodec, "the progress", value), maxProgressBytes).toString(),
-    );
+    this.#reportProgress(encodeLimited("progress", value, maxProgressBytes).toString());
   }
 
   setState(value: unknown): void {
     const followUps = this.#followUps;
     if (!followUps) throw new WaybillError("UNSUPPORTED", "only a stage can set a state: use setProgress in a job");
     if (followUps.hasEnded) throw invalidArgs("the handler has ended, so the state was not set: await what sets it");
-    followUps.state = limited("state", encodeExactly("state", value ?? null), maxStateBytes);
+    followUps.state = encodeLimited("state", value, maxStateBytes);
   }
 
   text(): string {
@@ -276,9 +275,10 @@ export class ReceivedDelivery implements Delivery {
   }
 }
 
-/** Returns a copy of an encoded value, or throws PAYLOAD_TOO_LARGE. */
-function limited(what: string, json: Uint8Array, maxBytes: number): Buffer {
-  if (json.length <= maxBytes) return Buffer.from(json);
+/** Encodes a value exactly, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
+function encodeLimited(what: string, value: unknown, maxBytes: number): Buffer {
+  const json = encodeExactly(what, value ?? null);
+  if (json.length <= maxBytes) return json;
   const detail = `the ${what} of ${json.length} bytes exceeds the limit of ${maxBytes}: report a summary`;
   throw new WaybillError("PAYLOAD_TOO_LARGE", detail);
 }

@@ -75,10 +75,11 @@ export function decodeReply<T>(msg: Msg, subject: string): T {
   }
   const error = replyError(body);
   if (error) throw error;
-  // The state value belongs to the application, so its large integers must not be rounded.
-  const status = body as { state_value?: unknown } | null;
-  if (status?.state_value) status.state_value = (jsonCodec.decode(msg.data) as typeof status).state_value;
-  return body as T;
+  // These values belong to the application, so their large integers must not be rounded.
+  const status = body as { state_value?: unknown; progress?: unknown } | null;
+  if (!status?.state_value && !status?.progress) return body as T;
+  const { state_value, progress } = jsonCodec.decode(msg.data) as typeof status;
+  return { ...status, state_value, progress } as T;
 }
 
 /**
