@@ -3,6 +3,7 @@ import { completes, type Limit, sleep, within } from "./async.js";
 import { jsonCodec } from "./codec.js";
 import type { Connection, Route } from "./connection.js";
 import { isTransient, replyError, WaybillError } from "./errors.js";
+import { Inbox, type Waiter } from "./inbox.js";
 
 const repeatIntervalMs = 2000;
 const retryDelayMs = 250;
@@ -13,7 +14,7 @@ export interface Request {
   /** Describes the request in a FORBIDDEN error, such as "register as a worker". */
   action: string;
   headers?: MsgHdrs;
-  /** The default is a new inbox. */
+  /** The default is a new subject in the connection's inbox. */
   reply?: string | undefined;
   /**
    * Marks the request as idempotent. It is sent again at this interval, which may be Infinity, and after a reconnect.
@@ -31,33 +32,31 @@ export async function exchange(connection: Connection, request: Request, limit: 
   if (connection.endError) throw connection.endError;
   const { subject, repeatMs } = request;
   const result = Promise.withResolvers<Msg>();
-  const route = connection.subscribe(request.reply ?? connection.newInbox(), result.resolve);
   let wasSent = false;
   const send = () => {
     if ((wasSent && repeatMs === undefined) || performance.now() >= limit.deadline) return;
     try {
-      wasSent = connection.publish(subject, request.data, route.subject, request.headers) || wasSent;
+      wasSent = connection.publish(subject, request.data, reply, request.headers) || wasSent;
     } catch (error) {
       result.reject(error);
     }
   };
   const unanswered = (event: string) =>
     new WaybillError("TIMEOUT", `the request to ${subject} ${event} and may have taken effect`);
-  const listeners = [
-    connection.on("connected", send),
-    connection.on("denied", (denied) => denied === subject && result.reject(connection.forbidden(request.action))),
-    connection.on("ended", () =>
-      result.reject(wasSent ? unanswered("had no reply when the client closed") : connection.endError),
-    ),
-  ];
+  const waiter: Waiter = {
+    onReply: result.resolve,
+    onConnected: send,
+    onDenied: (denied) => denied === subject && result.reject(connection.forbidden(request.action)),
+    onEnded: () => result.reject(wasSent ? unanswered("had no reply when the client closed") : connection.endError),
+  };
+  const { reply, remove } = Inbox.of(connection).add(waiter, request.reply);
   const timer = Number.isFinite(repeatMs) ? setInterval(send, repeatMs) : undefined;
   try {
     send();
     return await within(result.promise, limit, () => (wasSent ? unanswered("timed out") : connection.notConnected()));
   } finally {
     clearInterval(timer);
-    for (const remove of listeners) remove();
-    connection.unsubscribe(route);
+    remove();
   }
 }
 
