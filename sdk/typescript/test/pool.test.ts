@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 import { LazyAbort } from "../src/client/delivery.js";
 import type { WireDelivery } from "../src/wire/frames.js";
 import { ProcessPool } from "../src/worker/pool.js";
-import { quick } from "./worker-app.js";
+import { bulky, quick } from "./worker-app.js";
 import { temporaryPath, until } from "./worker-process.js";
 
 const path = fileURLToPath(new URL("worker-app.js", import.meta.url));
@@ -64,6 +64,16 @@ test("a blocked process loses the runs behind its handler, and gets no more unti
   abort.abort("cancelled", "");
   assert.equal(await stuck, "revoked");
   assert.deepEqual(await allStarts(), [1, 9]);
+});
+
+test("a set-up hook that alone exceeds the memory limit is reported with both sizes", async (t) => {
+  process.env.SETUP_MIB = "400";
+  t.after(() => delete process.env.SETUP_MIB);
+  const options = { path, concurrency: 1, killAfterMs: 0, minLoadTimeoutMs: 60_000, maxMemory: 350 << 20 };
+  const pool = new ProcessPool(new Map([[bulky.spec.source, {}]]), options, { log }, t.signal);
+  t.after(() => pool.close());
+  await assert.rejects(pool.ready(), /set-up hooks alone use [4-9]\d\d MiB: raise --max-memory, which is 350 MiB/);
+  assert.deepEqual([pool.isBroken, pool.limitsOf(bulky.spec.source)[0]?.freeSlots], [true, 0]);
 });
 
 test("a process skips a run whose time has passed, and all behind it", async (t) => {

@@ -74,6 +74,13 @@ export const quick = app.job("quick", { queue }, ({ n, fault }: { n: number; fau
   if (fault === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
 });
 
+/** Its set-up hook keeps SETUP_MIB of memory. */
+export const bulky = app.job(
+  "bulky",
+  { queue, setup: () => Buffer.alloc(Number(process.env.SETUP_MIB ?? 0) << 20, 1) },
+  () => {},
+);
+
 export const hang = app.job(fault === "renames" ? "renamed" : "hang", { queue }, () => new Promise(() => {}));
 
 export const square = app.stage("square", options, ({ n }: { n: number }) => n * n);
