@@ -296,6 +296,7 @@ export abstract class Declaration<I, R> {
 
 /** A job of an app. Create one with `App.job`. */
 export class Job<I, R> extends Declaration<I, R> {
+  readonly #destination = this.#newDestination();
   #withoutArgs: EndJob | undefined;
 
   /**
@@ -307,13 +308,13 @@ export class Job<I, R> extends Declaration<I, R> {
   async enqueue(input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
     const { onEnd } = this.spec;
     const usesDefault = onEnd && options?.onEnd === undefined;
-    return this.publish(this.#destination(), input, usesDefault ? { ...options, onEnd } : options);
+    return this.publish(this.#destination, input, usesDefault ? { ...options, onEnd } : options);
   }
 
   /** Returns a job for `publishMany` or `publishTx`. It throws as `encode` does. */
   message(input: I): Message {
     const { onEnd } = this.spec;
-    return { to: this.#destination(), data: this.encode(input), ...(onEnd && { onEnd }) };
+    return { to: this.#destination, data: this.encode(input), ...(onEnd && { onEnd }) };
   }
 
   /**
@@ -349,7 +350,7 @@ export class Job<I, R> extends Declaration<I, R> {
     return super.decode(nullPayload.equals(data) ? new Uint8Array() : fromJobPayload(data));
   }
 
-  #destination(): Destination {
+  #newDestination(): Destination {
     const { fullName, host, queue: declaredQueue } = this.spec;
     const to = job(declaredQueue.name, host.name, fullName);
     to.declaredQueue = declaredQueue;

@@ -12,7 +12,7 @@ import type { Connection } from "../wire/connection.js";
 import { clientClosed, isTransient, WaybillError } from "../wire/errors.js";
 import { type Destination, handleOf } from "../wire/message.js";
 import { decodeReply } from "../wire/request.js";
-import { ShardInfo, shardOf } from "../wire/shards.js";
+import { ShardInfo } from "../wire/shards.js";
 import type { MessageHandle, Receipt } from "./handle.js";
 
 const sweepIntervalMs = 100;
@@ -79,8 +79,6 @@ class Pipeline {
   lastSequence = 0;
   lastStoredId = 0;
   isStalled = false;
-  shard = 0;
-  shardCount = 0; // from which shard was computed
   sweptHead: Call | undefined; // the oldest call at the latest sweep
   headSince = 0;
 
@@ -229,10 +227,6 @@ export class Publisher {
       return;
     }
     const { to, data, headers, hasDedupId, isUnsampled } = call.message;
-    if (pipeline.shardCount !== shards.count) {
-      pipeline.shardCount = shards.count;
-      pipeline.shard = shardOf(to.name, shards.count);
-    }
     if (call.unknownAttempts === 0) {
       call.uncertainSince = now;
       call.usesSlot = !hasDedupId && now >= (this.#slotPausedUntil.get(to.name) ?? 0);
@@ -242,7 +236,7 @@ export class Publisher {
     if (call.usesSlot) call.slot ??= this.#slots.acquire();
     const slot = call.usesSlot ? call.slot?.prefix : "";
     const reply = `${call.producer.id}.${stamp}.${slot}${call.id}${isUnsampled ? "~" : ""}`;
-    call.subject = `${this.connection.prefix}shard.${pipeline.shard}.${to.path}`;
+    call.subject = `${this.connection.prefix}shard.${shards.shardOf(to.name)}.${to.path}`;
     try {
       if (!this.connection.publish(call.subject, data, reply, headers)) {
         pipeline.isStalled = true;

@@ -4,8 +4,8 @@ export class UploadOrder {
 
   /** Calls send once the upload has succeeded, and the earlier publishes to the destinations were sent or have failed. */
   send<T>(destinations: readonly string[], upload: Promise<void> | undefined, send: () => Promise<T>): Promise<T> {
+    if (!upload && !destinations.some((name) => this.#lastTurns.has(name))) return send();
     const earlier = destinations.flatMap((name) => this.#lastTurns.get(name) ?? []);
-    if (!upload && earlier.length === 0) return send();
     const sent = Promise.all([upload, ...earlier]).then(() => ({ reply: send() }));
     const turn: Promise<void> = Promise.allSettled([sent, ...earlier]).then(() => {
       for (const name of destinations) if (this.#lastTurns.get(name) === turn) this.#lastTurns.delete(name);

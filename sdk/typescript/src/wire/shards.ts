@@ -8,6 +8,7 @@ import { xxhash64 } from "./xxhash.js";
 const maxAgeMs = 10 * 60_000; // bounds the drift between the routers' clock and the estimate of it
 const publishTtlMs = 30_000;
 const requestTimeoutMs = 10_000;
+const maxCachedShards = 1024;
 
 /** Returns the shard of a queue or topic, given by its full name. */
 export function shardOf(name: string, shards: number): number {
@@ -26,8 +27,19 @@ export class ShardInfo {
   #routerTimeMs = 0;
   #receivedAt = -Infinity;
   #outage = "";
+  readonly #shards = new Map<string, number>(); // by name, because the hash is slow
 
   constructor(private readonly connection: Connection) {}
+
+  /** Returns the shard of a queue or topic, given by its full name. */
+  shardOf(name: string): number {
+    let shard = this.#shards.get(name);
+    if (shard !== undefined) return shard;
+    if (this.#shards.size === maxCachedShards) this.#shards.clear();
+    shard = shardOf(name, this.count);
+    this.#shards.set(name, shard);
+    return shard;
+  }
 
   isUsable(now: number): boolean {
     return now - this.#receivedAt < maxAgeMs;
@@ -57,6 +69,7 @@ export class ShardInfo {
     if (!(reply.shards >= 1))
       throw new WaybillError("INTERNAL", `invalid reply on ${subject}; the message was not sent`);
     this.count = reply.shards;
+    this.#shards.clear();
     this.#routerTimeMs = reply.time_ms;
     this.#outage = reply.outage ?? "";
     this.#receivedAt = performance.now();
