@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -109,9 +110,9 @@ func (s system) start(b *testing.B, program, workload string) (measure func() fl
 	switch {
 	case workload == "codec": // needs no server
 	case s.isPeer:
-		c.Server = live.StartRedis(b, "appendonly yes", "appendfsync always").URL()
+		c.Server = startRedis(b)
 	default:
-		m := harness.Start(b, "--sync", "always")
+		m := harness.StartWithEnv(b, []string{harness.DefaultShards}, "--sync", "always")
 		c.Server, env = m.HTTP, append(env, "WAYBILL_NATS="+m.URL)
 	}
 	encoded, err := json.Marshal(c)
@@ -130,6 +131,15 @@ func (s system) start(b *testing.B, program, workload string) (measure func() fl
 		})
 	}
 	return startProducer(b, program, env)
+}
+
+// startRedis returns the URL of a server that fsyncs every write.
+func startRedis(b *testing.B) string {
+	redis := live.StartRedis(b, "appendonly yes", "appendfsync always")
+	if info := redis.Command(b, "INFO", "persistence"); !strings.Contains(info, "aof_enabled:1") {
+		b.Fatalf("Redis has no append-only file, so it would not fsync:\n%s", info)
+	}
+	return redis.URL()
 }
 
 func (s system) workerArgs(program string) []string {
