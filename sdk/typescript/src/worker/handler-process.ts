@@ -13,7 +13,7 @@ import { activeContext, inject } from "../wire/tracing.js";
 import { Backlog, type BacklogRun } from "./backlog.js";
 import { hasStacks } from "./stacks.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
-import { encodeTask, serialization, type Task } from "./task.js";
+import { type Batch, encodeBatch, serialization, type Task } from "./task.js";
 import type { SpanData } from "./telemetry.js";
 
 const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout
@@ -36,14 +36,6 @@ export interface ProcessOptions {
   readonly maxRuns?: number | undefined;
 }
 
-/** A run with its id, any time limit on the clock of the process, and its trace context. */
-export type RunRequest = readonly [
-  id: number,
-  startBy: number | null,
-  task: Task,
-  trace: Readonly<Record<string, string>> | undefined,
-];
-
 /** The end of a run. */
 export interface Ending {
   readonly settlement: Settlement;
@@ -53,7 +45,7 @@ export interface Ending {
 
 /** The field waybill distinguishes these messages from the app's own. */
 export type ParentMessage =
-  | { waybill: "run"; requests: RunRequest[] }
+  | { waybill: "run"; batch: Batch }
   | ({ waybill: "abort"; id: number } & Pick<HandlerAbortError, "kind" | "message">)
   | { waybill: "close" };
 
@@ -150,7 +142,7 @@ export class HandlerProcess {
   readonly #mark = randomUUID();
   readonly #startTimer = setTimeout(() => this.backlog.head?.start(), startTimeoutMs).unref();
   #send: (message: ParentMessage) => void = () => {};
-  #unsent: RunRequest[] = [];
+  #unsent: Task[] = [];
   #lastId = 0;
   #clockOffsetMs = Infinity; // at least the lead of this clock over that of the process, so that limits are never late
   #killedFor: Run | undefined;
@@ -201,9 +193,9 @@ export class HandlerProcess {
     control.abort.onAbort = (reason) => this.#abort(run, reason, context);
     if (backlog.size === 0) this.#startTimer.refresh();
     backlog.add(run);
-    const limit = startBy === Infinity ? null : startBy - this.#clockOffsetMs;
+    const limit = startBy === Infinity ? startBy : startBy - this.#clockOffsetMs;
     if (this.#unsent.length === 0) setImmediate(() => this.#flush());
-    this.#unsent.push([run.id, limit, encodeTask(invocation), inject(context)]);
+    this.#unsent.push({ id: run.id, startBy: limit, invocation, trace: inject(context) });
     return run.ending.promise;
   }
 
@@ -221,9 +213,9 @@ export class HandlerProcess {
   }
 
   #flush(): void {
-    const requests = this.#unsent;
+    const tasks = this.#unsent;
     this.#unsent = [];
-    if (requests.length > 0 && this.isUsable) this.#send({ waybill: "run", requests });
+    if (tasks.length > 0 && this.isUsable) this.#send({ waybill: "run", batch: encodeBatch(tasks) });
   }
 
   #receive(message: ChildMessage | null): void {

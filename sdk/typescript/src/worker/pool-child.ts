@@ -2,19 +2,19 @@
 
 import type { App } from "../application/app.js";
 import { acknowledged, LazyAbort, settlementOf } from "../client/delivery.js";
-import type { Control, Invocation } from "../client/invoke.js";
+import type { Control } from "../client/invoke.js";
 import { type HandlerAbortError, invalidArgs } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { extract, flushSpans, withContext } from "../wire/tracing.js";
-import type { ChildMessage, ParentMessage, ProcessOptions, RunRequest, Step } from "./handler-process.js";
+import type { ChildMessage, ParentMessage, ProcessOptions, Step } from "./handler-process.js";
 import { Leftovers } from "./leftovers.js";
 import { loadApp } from "./load.js";
 import { runSetupHooks } from "./placement.js";
 import { currentRun, Runner } from "./runner.js";
 import { exitWhenIdle, SubprocessExits } from "./shutdown.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
-import { decodeTask } from "./task.js";
+import { decodeBatch, type Task } from "./task.js";
 import { forwardSpans, hasProvider } from "./telemetry.js";
 import { startWatchdog } from "./watchdog.js";
 
@@ -33,11 +33,7 @@ function send(message: ChildMessage, onWritten = () => {}): void {
 }
 
 /** A run that the parent has sent. */
-interface Pending {
-  readonly id: number;
-  readonly startBy: number;
-  readonly invocation: Invocation;
-  readonly trace: RunRequest[3];
+interface Pending extends Task {
   readonly control: Control;
 }
 
@@ -62,11 +58,10 @@ class TaskServer {
     this.#runner = new Runner(app, { deadlines, onBlocked: () => this.#freezeIfDueToBeKilled() });
   }
 
-  add(requests: readonly RunRequest[]): void {
+  add(tasks: readonly Task[]): void {
     const wasIdle = this.#pending.length === 0;
-    for (const [id, limit, task, trace] of requests) {
-      const startBy = limit ?? Infinity;
-      this.#pending.push({ id, startBy, invocation: decodeTask(task), trace, control: this.#newControl(id) });
+    for (const { id, startBy, invocation, trace } of tasks) {
+      this.#pending.push({ id, startBy, invocation, trace, control: this.#newControl(id) });
     }
     if (wasIdle) this.#advance({ waybill: "step", at: performance.now() });
   }
@@ -205,7 +200,7 @@ export default async function serve(options: ProcessOptions): Promise<string | u
   const closed = Promise.withResolvers<void>();
   process.on("uncaughtException", (error) => server.onUncaughtException(error));
   process.on("message", (message: ParentMessage | null) => {
-    if (message?.waybill === "run") server.add(message.requests);
+    if (message?.waybill === "run") server.add(decodeBatch(message.batch));
     else if (message?.waybill === "abort") server.abort(message.id, message.kind, message.message);
     else if (message?.waybill === "close") closed.resolve();
   });

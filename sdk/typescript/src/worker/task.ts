@@ -1,5 +1,5 @@
-// The form in which a worker passes an invocation to a handler process. It has no field names, because
-// they would be most of the bytes for a small message.
+// The form in which a worker passes runs to a handler process. Serializing costs more per array, field name and buffer
+// than per byte, so a run is one flat array, and the payloads of a batch share one buffer.
 
 import type { Invocation } from "../client/invoke.js";
 import { isNode } from "./runtime.js";
@@ -7,42 +7,68 @@ import { isNode } from "./runtime.js";
 /** The format of a process's channel. Bun and Deno cannot send Tinypool's own messages in the binary one. */
 export const serialization = isNode ? "advanced" : "json";
 
-export type Task = ReturnType<typeof encodeTask>;
+/** One run of a handler. */
+export interface Task {
+  readonly id: number;
+  /** The value of performance.now() in the process after which it must not start the run. It can be Infinity. */
+  readonly startBy: number;
+  readonly invocation: Invocation;
+  readonly trace: Readonly<Record<string, string>> | undefined;
+}
 
-export function encodeTask({ source, origin, wire, maxPayload }: Invocation) {
+export type Batch = ReturnType<typeof encodeBatch>;
+
+export function encodeBatch(tasks: readonly Task[]) {
+  const payloads = Buffer.concat(tasks.map(({ invocation }) => invocation.wire.data));
+  return { tasks: tasks.map(encodeTask), payloads: serialization === "json" ? payloads.toBase64() : payloads };
+}
+
+// biome-ignore format: each line is one group of fields
+function encodeTask({ id, startBy, trace, invocation: { source, origin, wire, maxPayload } }: Task) {
   return [
-    [source, origin.route ?? "", wire.execution ?? ""],
-    [wire.id, wire.group, wire.priority, wire.headers, serialization === "json" ? wire.data.toBase64() : wire.data],
-    [wire.token, wire.attempt, wire.generation, wire.keepsResult === true, wire.joinRoute ?? ""],
-    [wire.maxRetries, wire.timeoutMs, wire.payloadLimit ?? 0, maxPayload],
+    id, startBy === Infinity ? null : startBy, trace ?? null,
+    source, origin.route ?? "", wire.execution ?? "",
+    wire.id, wire.group, wire.priority, wire.headers, wire.data.length,
+    wire.token, wire.attempt, wire.generation, wire.keepsResult === true, wire.joinRoute ?? "",
+    wire.maxRetries, wire.timeoutMs, wire.payloadLimit ?? 0, maxPayload,
   ] as const;
 }
 
-/** Reverses encodeTask. The fields that only the worker's main process reads are left empty. */
-export function decodeTask([queue, message, delivery, limits]: Task): Invocation {
-  const [source, route, execution] = queue;
-  const [id, group, priority, headers, data] = message;
-  const [token, attempt, generation, keepsResult, joinRoute] = delivery;
-  const [maxRetries, timeoutMs, payloadLimit, maxPayload] = limits;
-  const wire = {
-    subscription: "",
-    token,
-    id,
-    attempt,
-    generation,
-    maxRetries,
-    timeoutMs,
-    priority,
-    group,
-    headers,
-    data: typeof data === "string" ? Buffer.from(data, "base64") : data,
-    isUnsampled: false,
-    isFifo: false,
-    isTraced: false,
-    keepsResult,
-    joinRoute: joinRoute || undefined,
-    execution: execution || undefined,
-    payloadLimit: payloadLimit || undefined,
-  };
-  return { source, origin: { route: route || undefined }, wire, maxPayload };
+/** Reverses encodeBatch. The fields that only the worker's main process reads are left empty. */
+export function decodeBatch({ tasks, payloads }: Batch): Task[] {
+  const bytes = typeof payloads === "string" ? Buffer.from(payloads, "base64") : payloads;
+  let offset = 0;
+  return tasks.map((task) => {
+    // biome-ignore format: the lines match those of encodeTask
+    const [
+      runId, startBy, trace,
+      source, route, execution,
+      id, group, priority, headers, size,
+      token, attempt, generation, keepsResult, joinRoute,
+      maxRetries, timeoutMs, payloadLimit, maxPayload,
+    ] = task;
+    offset += size;
+    const wire = {
+      subscription: "",
+      token,
+      id,
+      attempt,
+      generation,
+      maxRetries,
+      timeoutMs,
+      priority,
+      group,
+      headers,
+      data: bytes.subarray(offset - size, offset),
+      isUnsampled: false,
+      isFifo: false,
+      isTraced: false,
+      keepsResult,
+      joinRoute: joinRoute || undefined,
+      execution: execution || undefined,
+      payloadLimit: payloadLimit || undefined,
+    };
+    const invocation = { source, origin: { route: route || undefined }, wire, maxPayload };
+    return { id: runId, startBy: startBy ?? Infinity, invocation, trace: trace ?? undefined };
+  });
 }
