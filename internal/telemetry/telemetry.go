@@ -5,14 +5,12 @@ package telemetry
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"strconv"
 	"strings"
 	"time"
 
-	"go.opentelemetry.io/contrib/exporters/autoexport"
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -26,21 +24,15 @@ import (
 // Enabled reports whether the environment enables tracing: an exporter or a collector endpoint is
 // set and the SDK is not disabled.
 func Enabled(getenv func(string) string) bool {
-	if strings.EqualFold(getenv("OTEL_SDK_DISABLED"), "true") {
-		return false
-	}
-	if exporter := getenv("OTEL_TRACES_EXPORTER"); exporter != "" {
-		return exporter != "none"
-	}
-	return cmp.Or(getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"), getenv("OTEL_EXPORTER_OTLP_ENDPOINT")) != ""
+	return enumValue(getenv, "OTEL_SDK_DISABLED") != "true" && len(exporterNames(getenv)) > 0
 }
 
 // flushTimeout limits how long an exiting program waits to export its remaining spans.
 const flushTimeout = 5 * time.Second
 
 // Start installs the tracer provider that the environment configures. Call the returned function
-// before exiting; it exports the buffered spans within 5 s. Start returns INVALID_ARGS if a
-// variable has an invalid value.
+// before exiting; it exports the buffered spans within 5 s. Start returns INVALID_ARGS for a
+// malformed number, endpoint or header, and logs a warning for a value that it does not support.
 //
 // The service and instance names become resource attributes, which OTEL_SERVICE_NAME and
 // OTEL_RESOURCE_ATTRIBUTES override. An empty instance is omitted.
@@ -48,20 +40,22 @@ func Start(ctx context.Context, service, instance, version string, log *slog.Log
 	if !Enabled(os.Getenv) {
 		return noop, nil
 	}
-	if err := cmp.Or(checkSampler(os.Getenv), checkBatches(os.Getenv), checkOTLP(os.Getenv)); err != nil {
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(error) {})) // the SDK would repeat the warnings below
+	options, samplerErr := samplerOptions(os.Getenv, log)
+	batching, batchErr := batchOptions(os.Getenv, log)
+	if err := cmp.Or(samplerErr, batchErr, checkOTLP(os.Getenv)); err != nil {
 		return nil, err
 	}
-	exporter, err := autoexport.NewSpanExporter(ctx)
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid trace exporter settings in OTEL_ variables: %v", err)
+	exporters, err := newExporters(ctx, os.Getenv, log)
+	if len(exporters) == 0 {
+		return noop, err
 	}
-	res, err := newResource(ctx, service, instance, version)
-	if err != nil {
-		return nil, errors.Join(err, exporter.Shutdown(ctx))
+	for _, exporter := range exporters {
+		options = append(options, sdk.WithBatcher(exporter, batching...))
 	}
+	provider := sdk.NewTracerProvider(append(options, sdk.WithResource(newResource(ctx, service, instance, version, log)))...)
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("failed to export traces", "error", redact.Text(err.Error())) }))
 	otel.SetTextMapPropagator(propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{}))
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(exporter, batchOptions(os.Getenv)...), sdk.WithResource(res))
 	otel.SetTracerProvider(provider)
 	return func() {
 		ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
@@ -81,28 +75,35 @@ const (
 	maxSpans    = 1_000_000 // upper bound of both sizes, because the SDK preallocates its buffers
 )
 
-// checkBatches rejects queue and batch sizes that would make the SDK panic.
-func checkBatches(getenv func(string) string) error {
-	for _, name := range []string{"OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE"} {
-		n, err := strconv.Atoi(cmp.Or(getenv(name), "1"))
-		if err != nil || n < 1 || n > maxSpans {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %q: must be a number of spans from 1 to %d", name, getenv(name), maxSpans)
-		}
+// batchOptions returns the queue and batch sizes. They are larger than the SDK's defaults, unless the environment sets either.
+func batchOptions(getenv func(string) string, log *slog.Logger) ([]sdk.BatchSpanProcessorOption, error) {
+	queue, queueErr := spanCount(getenv, "OTEL_BSP_MAX_QUEUE_SIZE", log)
+	batch, batchErr := spanCount(getenv, "OTEL_BSP_MAX_EXPORT_BATCH_SIZE", log)
+	if queue == 0 && batch == 0 {
+		queue, batch = queuedSpans, batchSpans
 	}
-	return nil
+	queue, batch = cmp.Or(queue, sdk.DefaultMaxQueueSize), cmp.Or(batch, sdk.DefaultMaxExportBatchSize)
+	return []sdk.BatchSpanProcessorOption{sdk.WithMaxQueueSize(queue), sdk.WithMaxExportBatchSize(min(batch, queue))}, cmp.Or(queueErr, batchErr)
 }
 
-// batchOptions returns larger queue and batch sizes than the SDK's defaults, unless the environment
-// sets either.
-func batchOptions(getenv func(string) string) []sdk.BatchSpanProcessorOption {
-	if getenv("OTEL_BSP_MAX_QUEUE_SIZE") != "" || getenv("OTEL_BSP_MAX_EXPORT_BATCH_SIZE") != "" {
-		return nil
+// spanCount returns the value of a variable up to maxSpans, or 0 if it is not set.
+func spanCount(getenv func(string) string, name string, log *slog.Logger) (int, error) {
+	text := strings.TrimSpace(getenv(name))
+	if text == "" {
+		return 0, nil
 	}
-	return []sdk.BatchSpanProcessorOption{sdk.WithMaxQueueSize(queuedSpans), sdk.WithMaxExportBatchSize(batchSpans)}
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 1 {
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %q: must be a number of spans from 1 to %d", name, text, maxSpans)
+	}
+	if n > maxSpans {
+		log.Warn("an OTEL_ variable exceeds its maximum; using the maximum", "variable", name, "maximum", maxSpans)
+	}
+	return min(n, maxSpans), nil
 }
 
 // newResource returns the resource attributes that are attached to all of the program's spans.
-func newResource(ctx context.Context, service, instance, version string) (*resource.Resource, error) {
+func newResource(ctx context.Context, service, instance, version string, log *slog.Logger) *resource.Resource {
 	attributes := []resource.Option{
 		resource.WithTelemetrySDK(),
 		resource.WithAttributes(semconv.ServiceName(service), semconv.ServiceVersion(version)),
@@ -111,26 +112,24 @@ func newResource(ctx context.Context, service, instance, version string) (*resou
 		attributes = append(attributes, resource.WithAttributes(semconv.ServiceInstanceID(instance)))
 	}
 	res, err := resource.New(ctx, append(attributes, resource.WithFromEnv())...)
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "OTEL_RESOURCE_ATTRIBUTES: %v", err)
+	if err != nil { // res has the other attributes
+		log.Warn("ignoring invalid entries of OTEL_RESOURCE_ATTRIBUTES", "error", err)
 	}
-	return res, nil
+	return res
 }
 
-// checkSampler rejects invalid sampler settings, for which the SDK would fall back to sampling
-// everything.
-func checkSampler(getenv func(string) string) error {
-	name, arg := strings.ToLower(strings.TrimSpace(getenv("OTEL_TRACES_SAMPLER"))), getenv("OTEL_TRACES_SAMPLER_ARG")
-	switch name {
+// samplerOptions overrides the SDK's choice of a sampler wherever that would fall back to sampling everything.
+func samplerOptions(getenv func(string) string, log *slog.Logger) ([]sdk.TracerProviderOption, error) {
+	switch name := enumValue(getenv, "OTEL_TRACES_SAMPLER"); name {
 	case "", "always_on", "always_off", "parentbased_always_on", "parentbased_always_off":
-		return nil
 	case "traceidratio", "parentbased_traceidratio":
-		ratio, err := strconv.ParseFloat(arg, 64)
-		if arg != "" && (err != nil || !(ratio >= 0 && ratio <= 1)) {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid OTEL_TRACES_SAMPLER_ARG %q: must be a sampling ratio from 0 to 1", arg)
+		arg := strings.TrimSpace(getenv("OTEL_TRACES_SAMPLER_ARG"))
+		if ratio, err := strconv.ParseFloat(arg, 64); arg != "" && (err != nil || !(ratio >= 0 && ratio <= 1)) {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid OTEL_TRACES_SAMPLER_ARG %q: must be a sampling ratio from 0 to 1", arg)
 		}
-		return nil
 	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid OTEL_TRACES_SAMPLER %q: must be one of always_on, always_off, traceidratio, parentbased_always_on, parentbased_always_off, parentbased_traceidratio", name)
+		log.Warn("unsupported OTEL_TRACES_SAMPLER; continuing sampled traces but starting none; use parentbased_traceidratio to start traces", "sampler", name)
+		return []sdk.TracerProviderOption{sdk.WithSampler(sdk.ParentBased(sdk.NeverSample()))}, nil
 	}
+	return nil, nil
 }

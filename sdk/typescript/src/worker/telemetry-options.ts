@@ -23,7 +23,7 @@ export function tracingOptions(sdk: typeof Sdk, env: NodeJS.ProcessEnv) {
   }
 
   function sampler(): Sdk.Sampler {
-    const name = env.OTEL_TRACES_SAMPLER?.trim() || "parentbased_always_on";
+    const name = env.OTEL_TRACES_SAMPLER?.trim().toLowerCase() || "parentbased_always_on";
     const root = rootSampler(name.replace(/^parentbased_/, ""));
     if (!root) invalid.push("OTEL_TRACES_SAMPLER must be always_on, always_off, traceidratio or a parentbased_ form");
     if (root && !name.startsWith("parentbased_")) return root;

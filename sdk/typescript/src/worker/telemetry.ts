@@ -15,7 +15,7 @@ import type * as Core from "@opentelemetry/core";
 import type * as Resources from "@opentelemetry/resources";
 import type * as Sdk from "@opentelemetry/sdk-trace";
 import type { App } from "../application/app.js";
-import { errorText, quote } from "../wire/errors.js";
+import { errorText } from "../wire/errors.js";
 import type { Logger } from "../wire/logger.js";
 import { tracingOptions } from "./telemetry-options.js";
 
@@ -40,18 +40,20 @@ export function hasProvider(app: App): boolean {
   return app.tracerProvider !== undefined || global.getDelegateTracer("waybill-worker") !== undefined;
 }
 
-/** Returns the package of the exporter that the variables select, if any. It throws for an unsupported value. */
-export function exporterPackageOf(env: NodeJS.ProcessEnv): string | undefined {
+/** Returns the package of the exporter that the variables select, if any. It logs unsupported values. */
+export function exporterPackageOf(env: NodeJS.ProcessEnv, log: Pick<Logger, "warn">): string | undefined {
+  if (env.OTEL_SDK_DISABLED?.toLowerCase() === "true") return undefined;
   const hasEndpoint = env.OTEL_EXPORTER_OTLP_TRACES_ENDPOINT || env.OTEL_EXPORTER_OTLP_ENDPOINT;
-  const exporter = env.OTEL_TRACES_EXPORTER || (hasEndpoint ? "otlp" : "none");
-  if (exporter === "none" || env.OTEL_SDK_DISABLED?.toLowerCase() === "true") return undefined;
-  if (exporter !== "otlp") {
-    throw new Error(`unsupported OTEL_TRACES_EXPORTER ${quote(exporter)}: use otlp, or register a provider in the app`);
+  const list = env.OTEL_TRACES_EXPORTER?.trim().toLowerCase() || (hasEndpoint ? "otlp" : "none");
+  const exporters = list.split(/[\s,]+/).filter(Boolean);
+  for (const exporter of exporters.filter((name) => name !== "otlp" && name !== "none")) {
+    log.warn("ignoring an unsupported exporter in OTEL_TRACES_EXPORTER; register a provider in the app", { exporter });
   }
+  if (!exporters.includes("otlp")) return undefined;
   const protocol = env.OTEL_EXPORTER_OTLP_TRACES_PROTOCOL || env.OTEL_EXPORTER_OTLP_PROTOCOL || "http/protobuf";
-  const name = exporterPackages.get(protocol);
-  if (!name) throw new Error(`unsupported OTLP protocol ${quote(protocol)}: use http/protobuf, http/json or grpc`);
-  return name;
+  const name = exporterPackages.get(protocol.trim().toLowerCase());
+  if (!name) log.warn("unsupported OTLP protocol in the OTEL_ variables; using http/protobuf", { protocol });
+  return name ?? exporterPackages.get("http/protobuf");
 }
 
 /**
@@ -60,7 +62,7 @@ export function exporterPackageOf(env: NodeJS.ProcessEnv): string | undefined {
  */
 export function exportSpans(app: App, appPath: string): ((span: SpanData) => void) | undefined {
   try {
-    const exporterPackage = hasProvider(app) ? undefined : exporterPackageOf(process.env);
+    const exporterPackage = hasProvider(app) ? undefined : exporterPackageOf(process.env, app.log);
     if (!exporterPackage) return undefined;
     type Modules = [...SdkModules, typeof Resources, { OTLPTraceExporter: new () => Sdk.SpanExporter }];
     const names = [...sdkPackages, resourcesPackage, exporterPackage];

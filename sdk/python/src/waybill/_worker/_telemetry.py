@@ -11,7 +11,7 @@ from opentelemetry import trace
 
 from waybill._application._app import App
 from waybill._wire._concurrency import log
-from waybill._wire._errors import error_text, invalid
+from waybill._wire._errors import error_text
 
 SpanSink = Callable[[bytes], None]
 """Receives an encoded span of a handler process."""
@@ -31,7 +31,7 @@ def provider_of(app: App) -> trace.TracerProvider | None:
 def export(app: App) -> SpanSink | None:
     """Install a provider if the variables request traces and the application has none. Otherwise return None.
 
-    It logs the packages that are missing, and raises INVALID_ARGS for invalid settings.
+    It logs the packages that are missing and the settings that it cannot use, so tracing never stops a worker.
     """
     if provider_of(app) or not (names := _exporter_names()):
         return None
@@ -39,14 +39,16 @@ def export(app: App) -> SpanSink | None:
     # The console exporter is part of the SDK, so it also shows whether that is installed.
     missing = [_package_of(name) for name in dict.fromkeys(["console", *names]) if name not in installed.names]
     if missing:
-        log.warning("traces are not exported, because packages are missing: run `pip install %s`", " ".join(missing))
+        log.warning("a trace exporter is off, because packages are missing: run `pip install %s`", " ".join(missing))
+    if "console" not in installed.names or not (names := [name for name in names if name in installed.names]):
         return None
     try:
         from waybill._worker import _spans
 
         return _spans.export(app.name, [installed[name].load()() for name in names])
     except Exception as error:
-        raise invalid(f"failed to set up tracing: {error_text(error)}: check the OTEL_ variables") from error
+        log.warning("failed to set up tracing; not exporting spans: %s: check the OTEL_ variables", error_text(error))
+        return None
 
 
 def _exporter_names() -> list[str]:
@@ -62,9 +64,10 @@ def _otlp_setting(name: str) -> str | None:
 
 
 def _otlp_exporter() -> str:
-    protocol = _otlp_setting("PROTOCOL") or "http/protobuf"
-    if protocol not in _OTLP_EXPORTERS:
-        raise invalid(f"unsupported OTLP protocol {protocol!r} in the OTEL_ variables: use http/protobuf or grpc")
+    protocol = (_otlp_setting("PROTOCOL") or "http/protobuf").strip().lower()
+    if protocol not in _OTLP_EXPORTERS:  # a collector accepts both encodings at its HTTP endpoint
+        log.warning("unsupported OTLP protocol %r in the OTEL_ variables; using http/protobuf", protocol)
+        protocol = "http/protobuf"
     return _OTLP_EXPORTERS[protocol]
 
 
