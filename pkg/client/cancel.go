@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // ErrMessageCancelled is wrapped by the context.Cause of a handler's context when the message is cancelled
@@ -22,10 +21,9 @@ var ErrMessageCancelled = errors.New("the message was cancelled")
 
 // handlerParent is the parent of one running handler's context.
 type handlerParent struct {
-	ctx       context.Context
-	unsampled context.Context // ctx, marked as not sampled
-	cancel    context.CancelCauseFunc
-	delivery  atomic.Pointer[Delivery] // set while its handler runs
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+	delivery atomic.Pointer[Delivery] // set while its handler runs
 }
 
 // handlerParents lends a parent context to each running handler of a worker, so that a single handler
@@ -54,7 +52,7 @@ func (ps *handlerParents) acquire(j *deliveryRecord) *handlerParent {
 		j.parent, ps.free = ps.free[n-1], ps.free[:n-1]
 	default:
 		ctx, cancel := context.WithCancelCause(ps.root)
-		j.parent = &handlerParent{ctx: ctx, unsampled: tracing.MarkUnsampled(ctx), cancel: cancel}
+		j.parent = &handlerParent{ctx: ctx, cancel: cancel}
 	}
 	return j.parent
 }

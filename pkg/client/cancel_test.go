@@ -24,7 +24,7 @@ func TestHandlerParents_CancelAffectsOnlyItsDelivery(t *testing.T) {
 		t.Error("a cancelled delivery may start, want it refused")
 	}
 	ps.cancel(running, ErrMessageCancelled)
-	if cause := context.Cause(parent.unsampled); !errors.Is(cause, ErrMessageCancelled) {
+	if cause := context.Cause(parent.ctx); !errors.Is(cause, ErrMessageCancelled) {
 		t.Errorf("got cause %v, want %v", cause, ErrMessageCancelled)
 	}
 	ps.release(running)

@@ -114,7 +114,7 @@ func (c *Client) isUnsampled(ctx context.Context, msg *nats.Msg) bool {
 // is not traced.
 func (w *Worker) traceHandler(parent *handlerParent, d *Delivery) (context.Context, trace.Span) {
 	if d.unsampled {
-		return parent.unsampled, nil
+		return tracing.MarkUnsampled(parent.ctx), nil
 	}
 	ctx := tracing.Extract(parent.ctx, tracing.Headers(d.header))
 	if w.c.tracer == nil {

@@ -2,8 +2,11 @@ package tracing
 
 import (
 	"context"
+	"encoding/binary"
 	"encoding/hex"
 	"maps"
+	"math"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -39,16 +42,31 @@ func (h Headers) Set(name, value string) {
 // Keys returns the header names.
 func (h Headers) Keys() []string { return slices.Collect(maps.Keys(h)) }
 
-// UnsampledParent is a placeholder traceparent for a message that had no trace and was not chosen
-// by the sampler. Its trace id is the maximum, so ratio-based samplers do not choose it either.
-const UnsampledParent = "00-ffffffffffffffffffffffffffffffff-ffffffffffffffff-00"
+// A placeholder is the parent of a message that had no trace and was not chosen by the sampler. Its trace id is
+// random, so that logs and downstream services do not take unrelated messages for one trace. Only the four bytes at
+// placeholderOffset are fixed. They identify a placeholder, and are the most significant ones for a ratio-based sampler,
+// which therefore does not choose it either. Release 0.4 set all 16 bytes to that value.
+const (
+	placeholderOffset = 8
+	placeholderMark   = math.MaxUint32
+)
 
-var unsampled = Parent(map[string][]string{protocol.HeaderTraceparent: {UnsampledParent}})
+// unknownSpan is the span id of a parent that was not recorded.
+var unknownSpan = trace.SpanID{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// MarkUnsampled returns a copy of ctx whose parent is UnsampledParent, so that work done in it is
-// not sampled.
+func newPlaceholder() trace.SpanContext {
+	var id trace.TraceID
+	binary.BigEndian.PutUint64(id[:], rand.Uint64())                                      //nolint:gosec // a trace id is no secret
+	binary.BigEndian.PutUint64(id[placeholderOffset:], placeholderMark<<32|rand.Uint64()) //nolint:gosec // likewise
+	return trace.NewSpanContext(trace.SpanContextConfig{TraceID: id, SpanID: unknownSpan, Remote: true})
+}
+
+// NewUnsampledParent returns the traceparent of a new placeholder.
+func NewUnsampledParent() string { return traceparent(newPlaceholder()) }
+
+// MarkUnsampled returns a copy of ctx whose parent is a new placeholder, so that work done in it is not sampled.
 func MarkUnsampled(ctx context.Context) context.Context {
-	return trace.ContextWithRemoteSpanContext(ctx, unsampled)
+	return trace.ContextWithRemoteSpanContext(ctx, newPlaceholder())
 }
 
 // IsUnsampled reports whether ctx derives from MarkUnsampled and has not joined a trace since.
@@ -56,11 +74,14 @@ func IsUnsampled(ctx context.Context) bool {
 	return IsPlaceholder(trace.SpanContextFromContext(ctx))
 }
 
-// IsPlaceholder reports whether sc has the trace id of UnsampledParent.
-func IsPlaceholder(sc trace.SpanContext) bool { return sc.TraceID() == unsampled.TraceID() }
+// IsPlaceholder reports whether sc is unsampled and has the trace id of a placeholder.
+func IsPlaceholder(sc trace.SpanContext) bool {
+	id := sc.TraceID()
+	return !sc.IsSampled() && binary.BigEndian.Uint32(id[placeholderOffset:]) == placeholderMark
+}
 
 // Unrecorded returns a span that stands for an attempt whose trace is unknown.
-func Unrecorded() trace.Span { return trace.SpanFromContext(remoteContext(unsampled)) }
+func Unrecorded() trace.Span { return trace.SpanFromContext(MarkUnsampled(context.Background())) }
 
 // Inject adds the trace context and baggage of ctx to h. It does nothing if ctx has no trace or h
 // already has one.
@@ -258,7 +279,7 @@ func firstRef(spans string) trace.SpanContext {
 		TraceFlags: trace.FlagsSampled, Remote: true,
 	}
 	if !c.SpanID.IsValid() {
-		c.SpanID, c.TraceFlags = unsampled.SpanID(), 0
+		c.SpanID, c.TraceFlags = unknownSpan, 0
 	}
 	return trace.NewSpanContext(c)
 }

@@ -330,5 +330,5 @@ const maxStatus = 256
 func fail(span trace.Span, kind, text string) {
 	span.SetAttributes(semconv.ErrorTypeKey.String(kind))
 	text, _, _ = strings.Cut(text, clientwire.StackSeparator)
-	span.SetStatus(codes.Error, text[:min(len(text), maxStatus)])
+	span.SetStatus(codes.Error, strings.ToValidUTF8(text[:min(len(text), maxStatus)], "")) // OTLP refuses a batch with invalid UTF-8
 }

@@ -68,7 +68,7 @@ func TestParent_MatchesPropagator(t *testing.T) {
 	for _, value := range []string{
 		parent, parent[:len(parent)-1] + "0", parent[:len(parent)-2] + "03", parent[:len(parent)-2] + "ff", parent[:len(parent)-2] + "0g",
 		strings.ToUpper(parent), "00-" + strings.Repeat("0", 32) + "-" + spanID + "-01", "00-" + traceID + "-" + strings.Repeat("0", 16) + "-01",
-		"01-" + parent[3:] + "-more", "ff" + parent[2:], parent + "-more", strings.Replace(parent, "-", "_", 2), tracing.UnsampledParent, "", "garbage",
+		"01-" + parent[3:] + "-more", "ff" + parent[2:], parent + "-more", strings.Replace(parent, "-", "_", 2), tracing.NewUnsampledParent(), "", "garbage",
 		strings.Replace(parent, "a", "x", 1), strings.Replace(parent, "a", "A", 1),
 	} {
 		h := tracing.Headers{protocol.HeaderTraceparent: {value}}
@@ -80,6 +80,28 @@ func TestParent_MatchesPropagator(t *testing.T) {
 		want = trace.SpanContextFromContext(propagation.TraceContext{}.Extract(t.Context(), h))
 		if got := trace.SpanContextFromContext(tracing.Extract(t.Context(), h)); !got.Equal(want) {
 			t.Errorf("%q is extracted as %v, want %v", value, got, want)
+		}
+	}
+}
+
+func TestPlaceholder_HasRandomIDAndIsRecognized(t *testing.T) {
+	parentOf := func(value string) trace.SpanContext {
+		return tracing.Parent(map[string][]string{protocol.HeaderTraceparent: {value}})
+	}
+	const previousRelease = "00-ffffffffffffffffffffffffffffffff-ffffffffffffffff-00"
+	ids := map[trace.TraceID]bool{}
+	for _, sc := range []trace.SpanContext{
+		parentOf(previousRelease), parentOf(tracing.NewUnsampledParent()), parentOf(tracing.NewUnsampledParent()),
+		trace.SpanContextFromContext(tracing.MarkUnsampled(t.Context())), trace.SpanContextFromContext(tracing.MarkUnsampled(t.Context())),
+	} {
+		if !sc.IsValid() || !tracing.IsPlaceholder(sc) || ids[sc.TraceID()] {
+			t.Errorf("got %v, want a valid placeholder with an id of its own", sc)
+		}
+		ids[sc.TraceID()] = true
+	}
+	for _, value := range []string{"", parent, parent[:len(parent)-1] + "0", previousRelease[:len(parent)-1] + "1"} {
+		if tracing.IsPlaceholder(parentOf(value)) {
+			t.Errorf("%q is a placeholder, want an ordinary parent", value)
 		}
 	}
 }

@@ -5,23 +5,40 @@ import { context, propagation, trace } from "@opentelemetry/api";
 import { emptyResource } from "@opentelemetry/resources";
 import * as sdk from "@opentelemetry/sdk-trace";
 import { createApp } from "../src/index.js";
+import type { WireDelivery } from "../src/wire/frames.js";
+import { inject, isUnsampled, Tracing, traceIdOf } from "../src/wire/tracing.js";
 import { decodeSpan, exporterPackageOf, exportSpans, forwardSpans } from "../src/worker/telemetry.js";
 import { tracingOptions } from "../src/worker/telemetry-options.js";
 
 const endpoint = { OTEL_EXPORTER_OTLP_ENDPOINT: "http://127.0.0.1:1" };
 
-test("the standard variables select the exporter", () => {
+test("the standard variables select the exporter", (t) => {
+  const warn = t.mock.fn();
   for (const [env, want] of [
     [{}, undefined],
     [endpoint, "proto"],
     [{ OTEL_TRACES_EXPORTER: "otlp" }, "proto"],
     [{ ...endpoint, OTEL_EXPORTER_OTLP_PROTOCOL: "grpc", OTEL_EXPORTER_OTLP_TRACES_PROTOCOL: "http/json" }, "http"],
+    [{ OTEL_TRACES_EXPORTER: "OTLP, console", OTEL_EXPORTER_OTLP_PROTOCOL: "GRPC" }, "grpc"],
+    [{ OTEL_TRACES_EXPORTER: "zipkin" }, undefined],
+    [{ ...endpoint, OTEL_EXPORTER_OTLP_PROTOCOL: "http" }, "proto"],
     [{ ...endpoint, OTEL_TRACES_EXPORTER: "none" }, undefined],
     [{ ...endpoint, OTEL_SDK_DISABLED: "TRUE" }, undefined],
   ] as const) {
-    assert.equal(exporterPackageOf(env), want && `@opentelemetry/exporter-trace-otlp-${want}`);
+    assert.equal(exporterPackageOf(env, { warn }), want && `@opentelemetry/exporter-trace-otlp-${want}`);
   }
-  assert.throws(() => exporterPackageOf({ OTEL_TRACES_EXPORTER: "zipkin" }), /OTEL_TRACES_EXPORTER "zipkin"/);
+  const warned = warn.mock.calls.map((call) => call.arguments[1]);
+  assert.deepEqual(warned, [{ exporter: "console" }, { exporter: "zipkin" }, { protocol: "http" }]);
+});
+
+test("each unsampled delivery has its own trace id", () => {
+  const delivery = { isUnsampled: true } as WireDelivery;
+  const contexts = [1, 2, 3].map(() => new Tracing().startProcess("/topic/a", {}, delivery).ctx);
+  for (const ctx of contexts) {
+    assert.match(inject(ctx)?.traceparent ?? "", /^00-[\da-f]{16}f{8}[\da-f]{8}-f{16}-00$/);
+    assert.deepEqual([isUnsampled(ctx), traceIdOf(ctx)], [true, undefined]);
+  }
+  assert.equal(new Set(contexts.map((ctx) => trace.getSpanContext(ctx)?.traceId)).size, 3);
 });
 
 test("the standard variables select the sampler", () => {

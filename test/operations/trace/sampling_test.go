@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -33,7 +34,12 @@ func TestSampling_UnsampledDecisionPropagates(t *testing.T) {
 	f := &tracedRawClient{rawClient: startRawClient(t, m, "next"), c: c}
 	spans := tracetest.NewSpanRecorder()
 	worker := m.Connect(client.TracerProvider(sdk.NewTracerProvider(sdk.WithSpanProcessor(spans))))
+	var traces sync.Map
 	handle := func(ctx context.Context, d *client.Delivery) error {
+		id := trace.SpanContextFromContext(ctx).TraceID()
+		if _, isRepeated := traces.LoadOrStore(id, true); isRepeated {
+			t.Errorf("got the trace id %s again, want a random one", id)
+		}
 		if sc := trace.SpanContextFromContext(ctx); !sc.IsValid() || sc.IsSampled() || d.Header(protocol.HeaderTraceparent) != "" {
 			t.Errorf("attempt %d: got span context %v and headers %v, want unsampled", d.Attempt, sc, d.Headers())
 		}
@@ -91,7 +97,7 @@ func (f *tracedRawClient) wantUnsampledDeliveries(t *testing.T, want []string) {
 
 func checkUnsampled(t *testing.T, d *nats.Msg, want []string) {
 	t.Helper()
-	if got := d.Header[protocol.HeaderTraceparent]; !slices.Equal(got, []string{tracing.UnsampledParent}) {
+	if got := d.Header[protocol.HeaderTraceparent]; len(got) != 1 || !tracing.IsPlaceholder(tracing.Parent(d.Header)) {
 		t.Errorf("unexpected delivery headers %v", d.Header)
 	}
 	if got := d.Header[protocol.HeaderBaggage]; !slices.Equal(got, want) {

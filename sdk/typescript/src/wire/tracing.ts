@@ -1,6 +1,7 @@
 // Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/x/tracing. Trace context always
 // travels in the W3C headers, because the mesh reads them, whichever propagator the application has installed.
 
+import { randomUUID } from "node:crypto";
 import { unescape as percentDecode } from "node:querystring";
 import {
   type Attributes,
@@ -31,14 +32,19 @@ import { sharedStorage } from "./shared.js";
 
 type Headers = Readonly<Record<string, string>>;
 
-// The parent of work that belongs to a message without a trace which the sampler did not choose.
-const placeholder: SpanContext = {
-  traceId: "f".repeat(32),
-  spanId: "f".repeat(16),
-  traceFlags: TraceFlags.NONE,
-  isRemote: true,
-};
-const unsampledContext = trace.setSpanContext(ROOT_CONTEXT, placeholder);
+// A placeholder is the parent of work that belongs to a message without a trace which the sampler did not choose. Its
+// trace id is random, except for these digits at the start of its second half.
+const placeholderMark = "ffffffff";
+
+function withPlaceholder(ctx: Context): Context {
+  const digits = randomUUID().replaceAll("-", ""); // it draws on a cache, unlike randomBytes
+  const traceId = digits.slice(0, 16) + placeholderMark + digits.slice(24);
+  return trace.setSpanContext(ctx, { traceId, spanId: "f".repeat(16), traceFlags: TraceFlags.NONE, isRemote: true });
+}
+
+function isPlaceholder(span: SpanContext | undefined): boolean {
+  return span !== undefined && !isSampled(span) && span.traceId.startsWith(placeholderMark, 16);
+}
 
 // Holds a handler's context if the application has registered no context manager.
 const fallback = sharedStorage<Context>("context");
@@ -69,8 +75,8 @@ export function flushSpans(provider: TracerProvider = trace.getTracerProvider())
 
 /** Returns the id of the trace that ctx belongs to, if it has one. */
 export function traceIdOf(ctx: Context): string | undefined {
-  const traceId = parentOf(ctx)?.traceId;
-  return traceId === placeholder.traceId ? undefined : traceId;
+  const parent = parentOf(ctx);
+  return isPlaceholder(parent) ? undefined : parent?.traceId;
 }
 
 /** A context to continue in, and the span that was started in it if that span is recorded. */
@@ -86,7 +92,6 @@ export interface Subscriber {
 }
 
 const untraced: Traced = { ctx: ROOT_CONTEXT, span: undefined };
-const unsampled: Traced = { ctx: unsampledContext, span: undefined };
 
 const maxPublishes = 100; // spans that a client adds to one trace for one execution
 const rememberedTraces = 1024;
@@ -119,7 +124,7 @@ export class Tracing {
   }
 
   startProcess(source: string, subscriber: Subscriber, delivery: WireDelivery): Traced {
-    if (delivery.isUnsampled) return unsampled;
+    if (delivery.isUnsampled) return { ctx: withPlaceholder(ROOT_CONTEXT), span: undefined };
     const ctx = extract(delivery.headers);
     // The router's span for the attempt already links to the publish.
     const link = delivery.isTraced || !isSampled(parentOf(ctx)) ? undefined : parentOf(ctx);
@@ -161,8 +166,7 @@ export class Tracing {
     const span = this.#tracer.startSpan(name, link ? { kind, links: [{ context: link }] } : { kind }, ctx);
     if (span.isRecording()) return { ctx: trace.setSpan(ctx, span), span };
     // Without an SDK, a span has no id of its own. With one, the sampler has decided against a new trace.
-    if (!parent && isSpanContextValid(span.spanContext()))
-      return { ctx: trace.setSpanContext(ctx, placeholder), span: undefined };
+    if (!parent && isSpanContextValid(span.spanContext())) return { ctx: withPlaceholder(ctx), span: undefined };
     return ctx === ROOT_CONTEXT ? untraced : { ctx, span: undefined };
   }
 }
@@ -224,7 +228,7 @@ function parentOf(ctx: Context): SpanContext | undefined {
 
 /** Reports whether a publish in ctx needs no trace headers, only the mark that keeps the mesh from sampling it. */
 export function isUnsampled(ctx: Context): boolean {
-  return trace.getSpanContext(ctx)?.traceId === placeholder.traceId && !propagation.getBaggage(ctx);
+  return isPlaceholder(trace.getSpanContext(ctx)) && !propagation.getBaggage(ctx);
 }
 
 /** Returns the headers that carry the trace and baggage of ctx, or undefined if ctx has no trace. */

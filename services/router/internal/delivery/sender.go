@@ -107,7 +107,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 		o.setHeader(slotPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
 	if sn.isUnsampled(o.header) {
-		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
+		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.NewUnsampledParent())
 	}
 	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), d.token)
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}

@@ -109,7 +109,7 @@ func TestTraces_BoundsEachTraceAcrossFailovers(t *testing.T) {
 func TestTraces_SamplesLargeRunAtTheRoutersRatio(t *testing.T) {
 	const attempts = 60_000
 	for name, next := range runShapes {
-		for _, first := range []map[string][]string{nil, {protocol.HeaderTraceparent: {tracing.UnsampledParent}}, sampledHeaders(1)} {
+		for _, first := range []map[string][]string{nil, {protocol.HeaderTraceparent: {tracing.NewUnsampledParent()}}, sampledHeaders(1)} {
 			r, headers, sampled := newTracedRun(t, 0.25), first, 0
 			for range attempts {
 				if headers = next(r, first, headers); tracing.Sampled(headers) {

@@ -172,7 +172,7 @@ func (p *request) startSpan(t *tracing.Tracer) {
 		if p.Message.Headers == nil {
 			p.Message.Headers = make(map[string][]string, 1)
 		}
-		p.Message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
+		p.Message.Headers[protocol.HeaderTraceparent] = []string{tracing.NewUnsampledParent()}
 	case !unsampled && t != nil:
 		p.Message.Headers, p.Span = t.PublishFor(p.Message.Headers, p.Route.Destination(), len(p.Message.Body))
 	}

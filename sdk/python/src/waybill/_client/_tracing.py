@@ -4,6 +4,7 @@ import contextlib
 import contextvars
 import functools
 import itertools
+import os
 from collections.abc import Iterator, Mapping
 
 from opentelemetry import baggage, context, trace
@@ -18,7 +19,7 @@ from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
 from waybill._wire._frames import FLAG_STARTS_TRACE, FLAG_TRACED, Outcome
-from waybill._wire._log_fields import UNSAMPLED_TRACE
+from waybill._wire._log_fields import PLACEHOLDER_MARK
 from waybill._wire._message import Confirmation
 
 Attributes = dict[str, str | int]
@@ -28,14 +29,35 @@ _BAGGAGE = W3CBaggagePropagator()
 _MAX_STATUS = 256
 _MAX_PUBLISHES = 100  # spans that this process adds to one trace for one execution
 
-# The placeholder parent of a message that has no trace and must not get one.
-_UNSAMPLED = trace.NonRecordingSpan(trace.SpanContext(UNSAMPLED_TRACE, (1 << 64) - 1, is_remote=True))
+_PLACEHOLDER = contextvars.ContextVar[trace.SpanContext | None]("waybill_placeholder", default=None)
+
+
+class _Unsampled(trace.NonRecordingSpan):
+    """The parent of a message that has no trace and must not get one.
+
+    Handlers share the span, and each gets a random trace id when it first reads one. Most never do.
+    """
+
+    def get_span_context(self) -> trace.SpanContext:
+        if (placeholder := _PLACEHOLDER.get()) is None:
+            trace_id = int.from_bytes(os.urandom(16)) | PLACEHOLDER_MARK  # an application may have seeded `random`
+            placeholder = trace.SpanContext(trace_id, (1 << 64) - 1, is_remote=True)
+            _PLACEHOLDER.set(placeholder)
+        return placeholder
+
+
+_UNSAMPLED = _Unsampled(trace.INVALID_SPAN_CONTEXT)
+
+
+def _is_placeholder(parent: trace.SpanContext) -> bool:
+    return parent.trace_id & PLACEHOLDER_MARK == PLACEHOLDER_MARK and not parent.trace_flags.sampled
 
 
 def handler_context(*, unsampled: bool) -> contextvars.Context:
     """Return a copy of the caller's context variables without the caller's trace, as a template for handlers."""
     variables = contextvars.copy_context()
     variables.run(IS_IN_HANDLER.set, True)
+    variables.run(_PLACEHOLDER.set, None)
     variables.run(context.attach, trace.set_span_in_context(_UNSAMPLED, Context()) if unsampled else Context())
     return variables
 
@@ -95,7 +117,7 @@ class Tracing:
             span = tracer.start_span(f"publish {name}", kind=SpanKind.PRODUCER, attributes=attributes)
         elif not parent.is_valid:
             return None
-        elif parent.trace_id == UNSAMPLED_TRACE and not baggage.get_all():
+        elif _is_placeholder(parent) and not baggage.get_all():
             item.unsampled = True
             return None
         item.headers = {**_inject(span), **item.headers}

@@ -6,10 +6,10 @@ from waybill._wire._delivery import Delivery
 
 NAMES = ("execution", "stage", "job", "message_id", "trace_id", "labels")
 
-UNSAMPLED_TRACE = (1 << 128) - 1
-"""The placeholder trace id of a message that has no trace and must not get one."""
+PLACEHOLDER_MARK = 0xFFFFFFFF << 32
+"""The bits that are set in the otherwise random trace id of a message that has no trace and must not get one."""
 
-_NO_TRACE = (trace.format_trace_id(0), trace.format_trace_id(UNSAMPLED_TRACE))
+_NO_TRACE = trace.format_trace_id(0)
 
 
 def of(delivery: Delivery, span: trace.Span | None = None) -> dict[str, str]:
@@ -21,6 +21,6 @@ def of(delivery: Delivery, span: trace.Span | None = None) -> dict[str, str]:
         "stage": delivery.route,
         "job": delivery._function,
         "message_id": delivery.id if any(delivery._id) else "",  # a direct call has no message
-        "trace_id": "" if trace_id in _NO_TRACE else trace_id,
+        "trace_id": "" if trace_id == _NO_TRACE or trace_id[16:24] == "ffffffff" else trace_id,
         "labels": delivery._labels,
     }
