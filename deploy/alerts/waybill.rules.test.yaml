@@ -328,6 +328,94 @@ tests:
       - eval_time: 18m
         alertname: WaybillDeadLetters
         exp_alerts: []
+  - name: WaybillDeadLetters fires for a route whose first sample is 1
+    interval: 1m
+    input_series:
+      - {series: 'waybill_route_dead_lettered_total{route="parse"}', values: '_x10 1x20'}
+      - {series: 'waybill_route_last_dead_letter_timestamp_seconds{route="parse"}', values: '_x10 600x20'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: WaybillDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, route: parse}
+            exp_annotations:
+              summary: 'parse has new dead letters.'
+              description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill message history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
+              runbook: docs/how-to/runbooks.md#waybilldeadletters
+      - eval_time: 26m
+        alertname: WaybillDeadLetters
+        exp_alerts: []
+  - name: WaybillRunFailed fires once for two gateways
+    interval: 1m
+    input_series:
+      - {series: 'waybill_runs_last_failure_timestamp_seconds{instance="a", application="shop"}', values: '_x10 600x20'}
+      - {series: 'waybill_runs_last_failure_timestamp_seconds{instance="b", application="shop"}', values: '_x10 600x20'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: WaybillRunFailed
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: WaybillRunFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, application: shop}
+            exp_annotations:
+              summary: 'A run of shop has failed or exceeded its deadline.'
+              description: 'Find it with `waybill execution ls`, and the cause with `waybill execution show`. Fix the cause, then redrive or skip its failed items, or rerun it.'
+              runbook: docs/how-to/runbooks.md#waybillrunfailed
+      - eval_time: 26m
+        alertname: WaybillRunFailed
+        exp_alerts: []
+  - name: WaybillRunExpiring fires once for two gateways
+    interval: 1m
+    input_series:
+      - {series: 'waybill_runs_next_expiry_timestamp_seconds{instance="a", application="shop"}', values: '87000x30'}
+      - {series: 'waybill_runs_next_expiry_timestamp_seconds{instance="b", application="shop"}', values: '87000x30'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: WaybillRunExpiring
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: WaybillRunExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, application: shop}
+            exp_annotations:
+              summary: 'A failed run of shop can be resumed for less than a day.'
+              description: 'After that, it can only be run again from its start. Find it with `waybill execution ls --state failed`, then redrive or skip its failed items, or cancel it.'
+              runbook: docs/how-to/runbooks.md#waybillrunexpiring
+  - name: WaybillScheduleSkipping fires once for two gateways
+    interval: 1m
+    input_series:
+      - {series: 'waybill_schedule_last_skip_timestamp_seconds{instance="a", schedule="nightly"}', values: '_x10 600x20'}
+      - {series: 'waybill_schedule_last_skip_timestamp_seconds{instance="b", schedule="nightly"}', values: '_x10 600x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillScheduleSkipping
+        exp_alerts:
+          - exp_labels: {severity: warning, schedule: nightly}
+            exp_annotations:
+              summary: 'The schedule nightly has skipped a tick.'
+              description: 'Its previous job or run was unfinished. `waybill schedule ls` counts the skipped ticks. Check whether the work is stuck, has no worker, or takes longer than the interval.'
+              runbook: docs/how-to/runbooks.md#waybillscheduleskipping
+      - eval_time: 26m
+        alertname: WaybillScheduleSkipping
+        exp_alerts: []
+  - name: WaybillScheduleMissingTicks fires once for two gateways
+    interval: 1m
+    input_series:
+      - {series: 'waybill_schedule_last_error_timestamp_seconds{instance="a", schedule="nightly"}', values: '_x10 600x20'}
+      - {series: 'waybill_schedule_last_error_timestamp_seconds{instance="b", schedule="nightly"}', values: '_x10 600x20'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillScheduleMissingTicks
+        exp_alerts:
+          - exp_labels: {severity: warning, schedule: nightly}
+            exp_annotations:
+              summary: 'The schedule nightly cannot publish a tick, or has missed ticks.'
+              description: '`waybill schedule ls` shows the error. Repair its destination, and run the work of the missed ticks yourself if you need it.'
+              runbook: docs/how-to/runbooks.md#waybillschedulemissingticks
+      - eval_time: 26m
+        alertname: WaybillScheduleMissingTicks
+        exp_alerts: []
   - name: WaybillDeadLetterBacklog fires
     interval: 1m
     input_series:
@@ -459,8 +547,10 @@ tests:
   - name: WaybillFrequentFailovers fires
     interval: 1m
     input_series:
-      - {series: 'waybill_failovers_total{service="dlq"}', values: '0+4x20'}
-      - {series: 'waybill_shards{service="dlq"}', values: '4x20'}
+      - {series: 'waybill_failovers_total{instance="a", service="dlq"}', values: '0+4x20'}
+      - {series: 'waybill_failovers_total{instance="b", service="dlq"}', values: '0+4x20'}
+      - {series: 'waybill_shards{instance="a", service="dlq"}', values: '4x20'}
+      - {series: 'waybill_shards{instance="b", service="dlq"}', values: '4x20'}
     alert_rule_test:
       - eval_time: 18m
         alertname: WaybillFrequentFailovers

@@ -1,4 +1,5 @@
 # Prometheus alerting rules for Waybill. docs/reference/metrics.md describes each metric.
+# Every gateway reports the whole mesh, so a rule must match series on all their labels, or aggregate them first.
 groups:
   - name: waybill
     rules:
@@ -153,7 +154,7 @@ groups:
           description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
           runbook: docs/how-to/runbooks.md#waybillobservermissingmessages
       - alert: WaybillDeadLetters
-        expr: 'increase(waybill_route_dead_lettered_total[15m]) > 0'
+        expr: 'increase(waybill_route_dead_lettered_total[15m]) > 0 or time() - waybill_route_last_dead_letter_timestamp_seconds < 900'
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.route }} has new dead letters.'
@@ -175,6 +176,35 @@ groups:
           summary: 'More than 20% of deliveries on {{ $labels.route }} are failing.'
           description: 'Check the worker logs or `waybill message delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
           runbook: docs/how-to/runbooks.md#waybillhighfailurerate
+      - alert: WaybillRunFailed
+        expr: 'time() - max without (instance, pod) (waybill_runs_last_failure_timestamp_seconds) < 900'
+        labels: {severity: warning}
+        annotations:
+          summary: 'A run of {{ or $labels.application "no application" }} has failed or exceeded its deadline.'
+          description: 'Find it with `waybill execution ls`, and the cause with `waybill execution show`. Fix the cause, then redrive or skip its failed items, or rerun it.'
+          runbook: docs/how-to/runbooks.md#waybillrunfailed
+      - alert: WaybillRunExpiring
+        expr: 'min without (instance, pod) (waybill_runs_next_expiry_timestamp_seconds) - time() < 86400'
+        labels: {severity: warning}
+        annotations:
+          summary: 'A failed run of {{ or $labels.application "no application" }} can be resumed for less than a day.'
+          description: 'After that, it can only be run again from its start. Find it with `waybill execution ls --state failed`, then redrive or skip its failed items, or cancel it.'
+          runbook: docs/how-to/runbooks.md#waybillrunexpiring
+      - alert: WaybillScheduleSkipping
+        expr: 'time() - max without (instance, pod) (waybill_schedule_last_skip_timestamp_seconds) < 900'
+        labels: {severity: warning}
+        annotations:
+          summary: 'The schedule {{ $labels.schedule }} has skipped a tick.'
+          description: 'Its previous job or run was unfinished. `waybill schedule ls` counts the skipped ticks. Check whether the work is stuck, has no worker, or takes longer than the interval.'
+          runbook: docs/how-to/runbooks.md#waybillscheduleskipping
+      - alert: WaybillScheduleMissingTicks
+        expr: 'time() - max without (instance, pod) (waybill_schedule_last_error_timestamp_seconds) < 900'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The schedule {{ $labels.schedule }} cannot publish a tick, or has missed ticks.'
+          description: '`waybill schedule ls` shows the error. Repair its destination, and run the work of the missed ticks yourself if you need it.'
+          runbook: docs/how-to/runbooks.md#waybillschedulemissingticks
       - alert: WaybillSuperseded
         expr: 'increase(waybill_superseded_total[15m]) > 10'
         labels: {severity: info}
@@ -205,7 +235,7 @@ groups:
           description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill mesh stats`. The messages remain stored until the service recovers.'
           runbook: docs/how-to/runbooks.md#waybillhandoverstuck
       - alert: WaybillFrequentFailovers
-        expr: 'increase(waybill_failovers_total[15m]) > on (service) 3 * waybill_shards'
+        expr: 'max without (instance, pod) (increase(waybill_failovers_total[15m]) > 3 * waybill_shards)'
         labels: {severity: warning}
         annotations:
           summary: 'The {{ $labels.service }} shards are failing over repeatedly.'

@@ -51,6 +51,9 @@ type ClusterStatus struct {
 	Problems []string `json:"problems,omitempty"`
 	// WrongClocks holds those Problems that name the clock of a separate service or of an external NATS server.
 	WrongClocks []string `json:"wrong_clocks,omitempty"`
+	// ToleratedFailures is the number of further nodes that can fail, whichever they are, while every store keeps a
+	// majority of current replicas. It is nil if Health is HealthUnknown, or if release 0.4 has reported the status.
+	ToleratedFailures *int `json:"tolerated_failures,omitempty"`
 	// External is true if Waybill does not run the NATS servers. Nodes then lists only the servers
 	// that hold a replica, and MetaLeader is unknown.
 	External bool `json:"external,omitempty"`

@@ -171,6 +171,8 @@ type Stats struct {
 	Brokers map[string]BrokerStats `json:"brokers,omitempty"`
 	// StalledQueues holds the number of a router's stalled queues for every cause that it knows.
 	StalledQueues map[StallCause]int64 `json:"stalled_queues,omitempty"`
+	// Runs describes a router's executions. Applications beyond MaxStatsApplications are merged under OtherRoutes.
+	Runs RunsByApplication `json:"runs,omitempty"`
 }
 
 // RouteDepth is one service's view of the queues that share a key in Stats.Routes. The fields sum

@@ -47,7 +47,22 @@ func (o *observation) status() wire.ClusterStatus {
 		s.Stores = append(s.Stores, store)
 	}
 	o.assessHealth(&s)
+	s.ToleratedFailures = new(toleratedFailures(&s))
 	return s
+}
+
+// toleratedFailures returns the smallest surplus over a quorum, among the nodes and the replicas of each store. Five nodes
+// therefore tolerate only one failure if the stores have three replicas.
+func toleratedFailures(s *wire.ClusterStatus) int {
+	if s.Health == wire.HealthUnavailable {
+		return 0
+	}
+	surplus := countRunning(s.Nodes) - quorum(len(s.Nodes))
+	for i := range s.Stores {
+		store := &s.Stores[i]
+		surplus = min(surplus, countReplicas(store, wire.ReplicaCurrent)-quorum(len(store.Replicas)))
+	}
+	return max(surplus, 0)
 }
 
 // listInstances returns the instances ordered by service and name.

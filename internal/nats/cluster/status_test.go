@@ -71,6 +71,25 @@ func TestStatus_AssessesHealth(t *testing.T) {
 	}
 }
 
+func TestStatus_CountsToleratedFailures(t *testing.T) {
+	for _, c := range []struct{ nodes, replicas, offline, lagging, want int }{
+		{1, 1, 0, 0, 0}, {3, 1, 0, 0, 0}, {3, 3, 0, 0, 1}, {3, 3, 1, 0, 0}, {3, 3, 2, 0, 0}, {3, 3, 0, 1, 0}, {4, 3, 0, 0, 1}, {4, 3, 1, 0, 0},
+		{5, 3, 0, 0, 1}, {5, 3, 2, 0, 0}, {5, 5, 0, 0, 2}, {5, 5, 1, 0, 1}, {5, 5, 1, 1, 0},
+	} {
+		o, names := newObservation(), []string{"n1", "n2", "n3", "n4", "n5"}[:c.nodes]
+		o.agents, o.stores[0].WantReplicas, o.streams[0].Cluster.Replicas = nil, c.replicas, nil
+		for _, name := range names[:c.nodes-c.offline] {
+			o.agents = append(o.agents, report{Members: names, IsMetaLeader: name == "n1", Node: wire.ClusterNode{Name: name, State: wire.NodeOnline}})
+		}
+		for i, name := range names[1:c.replicas] {
+			o.streams[0].Cluster.Replicas = append(o.streams[0].Cluster.Replicas, peerInfo{Name: name, Current: i >= c.lagging, Silence: time.Millisecond})
+		}
+		if got := *o.status().ToleratedFailures; got != c.want {
+			t.Errorf("%+v: got %d tolerated failures, want %d", c, got, c.want)
+		}
+	}
+}
+
 // The status must name each impaired node with its own condition, and claim a lost quorum only if that is certain.
 func TestStatus_ReportsEveryPairOfNodeConditions(t *testing.T) {
 	type condition struct {

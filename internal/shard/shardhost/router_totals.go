@@ -20,6 +20,7 @@ type Totals struct {
 	Stalled          time.Duration // the longest time for which the head of a queue has not changed
 	Offline          time.Duration // the longest time for which a queue has received its topic for an offline subscriber
 	StalledQueues    map[wire.StallCause]int64
+	Runs             wire.RunsByApplication
 	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
 	// uses.
 	MessagesRatio, BytesRatio float64
@@ -31,10 +32,11 @@ func (t *Totals) AddBacklog(u wire.Usage) {
 	t.Largest = wire.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }
 
-// Merge adds the totals of another shard. StalledQueues and Remote.Brokers of t must not be nil.
+// Merge adds the totals of another shard. StalledQueues, Runs and Remote.Brokers of t must not be nil.
 func (t *Totals) Merge(o *Totals) {
 	t.Counters.Add(&o.Counters)
 	t.Depths.Merge(o.Depths)
+	t.Runs.Merge(o.Runs, wire.MaxStatsApplications)
 	t.Queues += o.Queues
 	t.Paused += o.Paused
 	t.InFlight += o.InFlight

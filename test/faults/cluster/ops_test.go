@@ -217,7 +217,7 @@ func TestClusterStatus_ReportsHungNodeAndLostQuorum(t *testing.T) {
 	t.Parallel()
 	c := harness.StartNodes(t, harness.NodeOptions{Args: []string{"--shards", "3"}})
 	n1, n2, n3 := c.All[0], c.All[1], c.All[2]
-	awaitCommand(t, c.Mesh, 0, `(?s)n3 +online +`+n3.URL+` +2\.\d+.*WAYBILL_ROUTER_2 +1 +n\d +\d+ +n1, n2, n3\n.*router +n1 .*\nhealthy: 3 nodes`, "cluster", "status")
+	awaitCommand(t, c.Mesh, 0, `(?s)n3 +online +`+n3.URL+` +2\.\d+.*WAYBILL_ROUTER_2 +1 +n\d +\d+ +n1, n2, n3\n.*router +n1 .*\nnode failures tolerated: 1\nhealthy: 3 nodes`, "cluster", "status")
 	awaitCommand(t, c.Mesh, 3, "2 nodes would remain for 3 replicas; add a node first", "cluster", "remove", "n3")
 
 	n3.Freeze()

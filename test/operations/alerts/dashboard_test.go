@@ -62,7 +62,7 @@ func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 	}
 
 	m := harness.Start(t)
-	p := startPrometheus(t, m)
+	p := startPrometheus(t, m.HTTP)
 	traffic := startTraffic(t, m)
 	traffic.round()
 	// A rate needs a scrape before and after a round. The three metrics come from separate replies, of which
@@ -113,11 +113,16 @@ type prometheus struct {
 	url string
 }
 
-func startPrometheus(t *testing.T, m *harness.Mesh) *prometheus {
+// startPrometheus starts a server that scrapes the gateways at the given URLs and evaluates the alert rules.
+func startPrometheus(t *testing.T, gateways ...string) *prometheus {
 	t.Helper()
 	dir, address := t.TempDir(), porttest.Address(t)
 	// The interval also limits the duration of a scrape.
-	config := fmt.Sprintf("scrape_configs: [{job_name: waybill, scrape_interval: 4s, static_configs: [{targets: [%q]}]}]", strings.TrimPrefix(m.HTTP, "http://"))
+	config := fmt.Sprintf(`
+global: {scrape_interval: 4s, evaluation_interval: 1s}
+rule_files: [%q]
+scrape_configs: [{job_name: waybill, static_configs: [{targets: ["%s"]}]}]
+`, filepath.Join(rules, "waybill.rules.yaml"), strings.ReplaceAll(strings.Join(gateways, `", "`), "http://", ""))
 	if err := os.WriteFile(filepath.Join(dir, "prometheus.yaml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -69,7 +69,23 @@ func printCluster(a *app, s *wire.ClusterStatus) {
 	stores.write(a.stdout)
 	a.printf("")
 	printInstances(a, s)
-	a.printf("\n%s", healthSummary(s))
+	a.printf("")
+	printTolerance(a, s)
+	a.printf("%s", healthSummary(s))
+}
+
+// printTolerance prints how many nodes can fail, and the cause if the number of nodes suggests more.
+func printTolerance(a *app, s *wire.ClusterStatus) {
+	if s.ToleratedFailures == nil {
+		return
+	}
+	cause := ""
+	if len(s.Stores) > 0 && !s.External {
+		if replicas := s.Stores[0].WantReplicas; replicas > 0 && (replicas-1)/2 < (len(s.Nodes)-1)/2 {
+			cause = fmt.Sprintf(" (each store has %s on the %d nodes; see docs/how-to/run-a-cluster.md#add-nodes)", plural(int64(replicas), "replica", "replicas"), len(s.Nodes))
+		}
+	}
+	a.printf("node failures tolerated: %d%s", *s.ToleratedFailures, cause)
 }
 
 func printInstances(a *app, s *wire.ClusterStatus) {

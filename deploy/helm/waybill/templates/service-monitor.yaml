@@ -14,6 +14,7 @@ spec:
   endpoints:
     - port: https
       scheme: https
+      honorLabels: true # the operator's label service would replace that of the metrics, which the alert rules select
       authorization:
         credentials: {name: {{ $monitor.secret | quote }}, key: token}
       tlsConfig:

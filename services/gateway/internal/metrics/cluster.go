@@ -13,6 +13,7 @@ import (
 
 var (
 	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are complete, no damage is known and all shards have an owner.")
+	tolerance      = clusterDesc("tolerated_failures", "Further nodes that can fail, whichever they are, while every store keeps a majority of current replicas.")
 	wrongClocks    = clusterDesc("wrong_clocks", "Separate service instances and external NATS servers whose clocks are more than 5 s from the mesh time.")
 	nodeOnline     = clusterDesc("node_online", "Whether the NATS server is running and is neither starting nor stopping.", "node")
 	nodeFault      = clusterDesc("node_fault", "Whether the node has a fault of this kind: damage, space, disk, link, slow or clock.", "node", "kind")
@@ -58,6 +59,9 @@ func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 	}
 	emitBool(clusterHealthy, s.Health == wire.HealthOK)
 	out <- prometheus.MustNewConstMetric(wrongClocks, prometheus.GaugeValue, float64(len(s.WrongClocks)))
+	if s.ToleratedFailures != nil {
+		out <- prometheus.MustNewConstMetric(tolerance, prometheus.GaugeValue, float64(*s.ToleratedFailures))
+	}
 	shards := map[string]int{}
 	for i := range s.Stores {
 		store := &s.Stores[i]

@@ -45,6 +45,8 @@ type Collector struct {
 	instances admin.Poller
 	routers   mesh.Roster
 
+	deadLetters deadLetterTimes
+
 	mu       sync.Mutex
 	counters map[series]*monotonicCounter
 }
@@ -59,7 +61,7 @@ const gatherTimeout = 3 * time.Second
 const maxScrapes = 8
 
 // NewCollector returns a collector that queries the services over nc and includes the last result
-// of reconciler. At most maxRoutes routes, and as many functions, get their own series.
+// of reconciler. At most maxRoutes routes, and as many functions and applications, get their own series.
 func NewCollector(nc *nats.Conn, reconciler *Reconciler, maxRoutes int, log *slog.Logger) *Collector {
 	routes, functions := newRouteNames(maxRoutes), newRouteNames(maxRoutes)
 	return &Collector{
@@ -127,9 +129,10 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	c.reconciler.collect(out)
 	c.webhookCalls.Collect(out)
 	c.collectCertificate(out)
-	var cluster sync.WaitGroup
-	cluster.Go(func() { c.collectCluster(out) })
-	defer cluster.Wait()
+	var registry sync.WaitGroup
+	registry.Go(func() { c.collectCluster(out) })
+	registry.Go(func() { c.collectSchedules(out) })
+	defer registry.Wait()
 	all, ready, reports := c.gather()
 	instances, counters, gauges := sum(all)
 	for service, n := range instances {
@@ -141,6 +144,8 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	complete := completeServices(all)
 	emitDepths(out, depths, complete)
 	emitStalls(out, all)
+	emitRuns(out, all, c.routes.limit, complete[routerService])
+	c.emitDeadLetterTimes(out, all, complete)
 	c.latencies.Retain(c.routes.isExported)
 	for s, h := range c.latencies.Add(reports) {
 		c.emitHistogram(out, histogramDescs[s.Kind], &h, s.Route)
@@ -200,6 +205,9 @@ func sum(all []wire.Stats) (instances map[string]float64, counters map[series]ui
 	instances, counters, gauges = map[string]float64{}, map[series]uint64{}, map[series]float64{}
 	for _, s := range all {
 		instances[s.Service]++
+		if s.Total > 0 { // the function increase would miss the first loss of a service with shards
+			counters[series{service: s.Service, name: wire.CountLost}] += 0
+		}
 		for name, value := range s.Counters {
 			counters[series{service: s.Service, name: name}] += value
 		}

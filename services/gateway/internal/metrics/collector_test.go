@@ -43,7 +43,7 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...wire.Stats)
 		meshtest.Reply(t, nc, wire.OpReady.Subject, wire.Ready{Service: s.Service, Ready: s.Instance == "ready"})
 	}
 	meshtest.Reply(t, nc, wire.OpClusterStatus.Subject, wire.ClusterStatus{
-		Health: wire.HealthDegraded,
+		Health: wire.HealthDegraded, ToleratedFailures: new(0),
 		Nodes: []wire.ClusterNode{
 			{Name: "n1", State: wire.NodeOnline, RepairedAt: time.Unix(5, 0), Certificates: map[string]time.Time{"server": time.Unix(9, 0)}},
 			{Name: "n2", State: wire.NodeOffline},
@@ -52,6 +52,9 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...wire.Stats)
 			{Node: "n1", State: wire.ReplicaCurrent}, {Node: "n2", State: wire.ReplicaOffline, Lag: 7},
 		}}},
 	})
+	meshtest.Reply(t, nc, wire.OpSchedules.Subject, wire.SchedulesPage{Schedules: []wire.Schedule{
+		{Name: "busy", Skipped: 2, LastSkipped: time.Unix(7, 0), LastErrorAt: time.Unix(8, 0)}, {Name: "calm"},
+	}})
 	recorder := latency.NewRecorder()
 	route := recorder.Route("/queue/e/parse", 0)
 	route.Publish.Observe(0, 0, "")
@@ -82,7 +85,7 @@ func TestHandler_ReportsNodesAndReplicas(t *testing.T) {
 	scrape := httptest.NewRecorder()
 	newTestCollector(t, admin.Reconciliation{}).Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
 	for _, want := range []string{
-		`healthy 0`, `node_online{node="n1"} 1`, `node_online{node="n2"} 0`, `node_leader_shards{node="n1"} 3`, `store_has_leader{store="S"} 1`,
+		`healthy 0`, `tolerated_failures 0`, `node_online{node="n1"} 1`, `node_online{node="n2"} 0`, `node_leader_shards{node="n1"} 3`, `store_has_leader{store="S"} 1`,
 		`replica_current{node="n1",store="S"} 1`, `replica_current{node="n2",store="S"} 0`, `replica_lag{node="n2",store="S"} 7`,
 	} {
 		if got := scrape.Body.String(); !strings.Contains(got, "\nwaybill_cluster_"+want+"\n") {
@@ -119,6 +122,30 @@ func TestHandler_AggregatesInstances(t *testing.T) {
 	}
 	if strings.Contains(got, "route_handovers") {
 		t.Errorf("want no handover counters by route, got\n%s", got)
+	}
+}
+
+func TestHandler_ReportsRunsAndSchedules(t *testing.T) {
+	t.Parallel()
+	router := func(shard string, runs wire.RunsByApplication) wire.Stats {
+		return wire.Stats{Service: "router", Shards: []string{shard}, Total: 2, Depths: map[string]wire.RouteDepth{}, Runs: runs}
+	}
+	got := scrapeAs(t, newTestCollector(t, admin.Reconciliation{},
+		router("0", wire.RunsByApplication{"a": {Running: 1, Resumable: 1, NextExpiry: 9000, LastFailure: 1000}, "b": {Open: 1}, "e": {Running: 4}}),
+		router("1", wire.RunsByApplication{"a": {Resumable: 2, NextExpiry: 8500, LastFailure: 2000}, "c": {}, "d": {Running: 3}}),
+	), "")
+	for sample, want := range map[string]bool{
+		`runs{application="a",state="running"} 1`: true, `runs{application="a",state="failed"} 3`: true, `runs{application="b",state="open"} 1`: true,
+		`runs{application="(other)",state="running"} 7`: true, `runs{application="d"`: false,
+		`runs_next_expiry_timestamp_seconds{application="a"} 8.5`: true, `runs_next_expiry_timestamp_seconds{application="b"}`: false,
+		`runs_last_failure_timestamp_seconds{application="a"} 2`: true, `lost_total{service="router"} 0`: true,
+		`schedule_skipped_ticks_total{schedule="busy"} 2`: true, `schedule_skipped_ticks_total{schedule="calm"} 0`: true,
+		`schedule_last_skip_timestamp_seconds{schedule="busy"} 7`: true, `schedule_last_skip_timestamp_seconds{schedule="calm"}`: false,
+		`schedule_last_error_timestamp_seconds{schedule="busy"} 8`: true,
+	} {
+		if strings.Contains(got, "\nwaybill_"+sample) != want {
+			t.Errorf("got\n%s\nwant waybill_%s to be present: %t", got, sample, want)
+		}
 	}
 }
 

@@ -34,12 +34,14 @@ calls is local to each gateway. Histograms cover the whole mesh, but each gatewa
   are summed under the route "%s". A user with few series takes one from the user with the most.
 - A route loses its series after 15 minutes without a queue and without traffic, which makes room for another route.
 - Functions are limited and expire in the same way, separately from the routes.
+- Runs have series by application while it has unfinished or recently failed ones. Applications have the same limit as
+  routes, but at most 256 for each router, and are chosen by name. Runs without an application have an empty label.
 - A stage or queue that an application declares has gauges of 0 without any message, while the limit on routes has room.
 - While a shard fails over, the gauges of routes and the sums of messages, queues and stored bytes are omitted, because
   they would be partial. On remote brokers, that lasts until the new owner's first poll. Other gauges are lower bounds.
 - Histograms have trace exemplars in the OpenMetrics and protobuf formats.
 - Broker message counts are omitted while the broker is unavailable.
-- Cluster metrics are omitted while no registry responds. A store without a leader may report no replicas.
+- Cluster and schedule metrics are omitted while no registry responds. A store without a leader may report no replicas.
 - Reconciliation metrics appear after the gateway's first reconciliation. It runs every five minutes.
 
 | Name | Type | Labels | Description |
@@ -68,6 +70,7 @@ func renderReference(t *testing.T) string {
 		Depths:  map[string]wire.RouteDepth{"r": {Delayed: 1, Dead: 1}},
 
 		StalledQueues: map[wire.StallCause]int64{wire.StallUnknown: 1},
+		Runs:          wire.RunsByApplication{"a": {NextExpiry: 1, LastFailure: 1}},
 	}
 	for name := range counterHelp {
 		stats.Counters[name] = 1
@@ -79,6 +82,7 @@ func renderReference(t *testing.T) string {
 	delete(stats.Routes["r"], wire.CountFailovers) // counted per shard
 	c := newTestCollector(t, admin.Reconciliation{}, stats, wire.Stats{Service: "retry"}, wire.Stats{Service: "dlq"})
 	c.CountWebhookCall("w", protocol.Acknowledged)
+	c.deadLetters.observe(nil, map[string]bool{routerService: true, "retry": true, "dlq": true}, nil) // the dead letter of r is new
 
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(c)

@@ -21,7 +21,9 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 	if err != nil {
 		return wire.Stats{}, err
 	}
-	sum := shardhost.Totals{StalledQueues: map[wire.StallCause]int64{}, Remote: shardhost.RemoteTotals{Brokers: map[string]wire.BrokerStats{}}}
+	sum := shardhost.Totals{
+		StalledQueues: map[wire.StallCause]int64{}, Runs: wire.RunsByApplication{}, Remote: shardhost.RemoteTotals{Brokers: map[string]wire.BrokerStats{}},
+	}
 	for i := range found {
 		sum.Merge(&found[i])
 	}
@@ -37,7 +39,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 		ShardCoverage: r.coverage(s),
 		Service:       process.Service, Instance: r.Instance, Version: r.Version,
 		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
-		Depths: sum.Depths.ByRoute(sum.Counters.Owners), RouteOwners: sum.Counters.RouteOwners(),
+		Depths: sum.Depths.ByRoute(sum.Counters.Owners), RouteOwners: sum.Counters.RouteOwners(), Runs: sum.Runs,
 		Gauges: map[string]float64{
 			"shards":                   float64(len(found)),
 			"queues":                   float64(sum.Queues),

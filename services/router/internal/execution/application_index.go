@@ -9,7 +9,8 @@ import (
 // applicationIndex holds the ids of the started executions that are active or parked, by application, so that listing one application's
 // executions does not visit the others. It may omit those that summaries lists. The zero value is empty.
 type applicationIndex struct {
-	ids map[string]map[string]struct{} // none is empty
+	ids      map[string]map[string]struct{} // none is empty
+	failures recentFailures
 }
 
 func (x *applicationIndex) add(r *run) {

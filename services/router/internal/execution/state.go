@@ -41,6 +41,7 @@ func (t *Table) transition(r *run, to protocol.ExecutionState, reason protocol.E
 	case protocol.ExecutionFailed, protocol.ExecutionCancelled:
 		r.Closed, r.Ended = cmp.Or(r.Closed, now), now
 		t.halt(r)
+		t.byApplication.failures.note(r)
 	}
 }
 

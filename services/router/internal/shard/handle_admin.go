@@ -118,7 +118,7 @@ func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.Q
 func (o *Handle) Totals(ctx context.Context) (shardhost.Totals, error) {
 	return queryShard(ctx, o, func(sh *shard) shardhost.Totals {
 		t := sh.inspector.Totals()
-		t.Paused = sh.controls.Pauses.Count()
+		t.Paused, t.Runs = sh.controls.Pauses.Count(), sh.executions.Stats()
 		return t
 	})
 }
