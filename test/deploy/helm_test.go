@@ -32,10 +32,10 @@ func helm(t *testing.T, file, set string, args ...string) *exec.Cmd {
 }
 
 // renderChart returns the chart's objects by KIND/NAME.
-func renderChart(t *testing.T, file, set string) map[string]any {
+func renderChart(t *testing.T, file, set string, flags ...string) map[string]any {
 	t.Helper()
 	objects := map[string]any{}
-	documents := yaml.NewDecoder(strings.NewReader(output(t, helm(t, file, set, "template", "waybill"))))
+	documents := yaml.NewDecoder(strings.NewReader(output(t, helm(t, file, set, append([]string{"template", "waybill"}, flags...)...))))
 	for {
 		var object any
 		err := documents.Decode(&object)
@@ -168,6 +168,7 @@ func TestHelm_ServiceMonitorScrapesGatewaysWithItsOwnToken(t *testing.T) {
 		checkFields(t, objects[name], map[string]string{
 			"metadata.labels.release":                    "monitoring",
 			"spec.endpoints.0.port":                      field(objects, "Service/waybill-http.spec.ports.0.name").(string),
+			"spec.endpoints.0.honorLabels":               "true",
 			"spec.endpoints.0.authorization.credentials": "{name: scraper, key: token}",
 			"spec.endpoints.0.tlsConfig.ca.secret":       "{name: scraper, key: ca.crt}",
 		})

@@ -41,6 +41,9 @@ nodes:
   #     volumes: [{name: broker, secret: {secretName: rabbitmq-ca}}]
   #     containers: [{name: waybill, volumeMounts: [{name: broker, mountPath: /etc/waybill-broker}]}]
   podTemplate: {}
+  # The chart refuses to restart the nodes while only some are ready. This permits it for one revision of the release,
+  # which the error names, so --reuse-values does not carry the permission over to later upgrades.
+  forceRevision: 0
 
 # Settings of registry, router, retry, dlq and gateway. Requires the mode separate. Each has these defaults:
 #   router:

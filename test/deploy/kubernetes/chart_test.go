@@ -27,6 +27,7 @@ func TestChart_SurvivesDisruptions(t *testing.T) {
 			install(t, n, "waybill", "mode="+mode.name+",nodes"+label+mode.values)
 			awaitHealthy(t, n)
 			n.step(t, "Upgrade", testUpgrade)
+			n.step(t, "UpgradeWithUnreadyPod", testUpgradeWithUnreadyPod)
 			n.step(t, "Drain", testDrain)
 			n.step(t, "ReplacedVolume", testReplacedVolume)
 			n.step(t, "LostNode", testLostNode)
@@ -98,6 +99,24 @@ func testUpgrade(t *testing.T, n *namespace) {
 		if want := os.Getenv("KUBE_TAG"); !strings.HasSuffix(image, ":"+want) {
 			t.Errorf("got a pod with the image %s, want the tag %s", image, want)
 		}
+	}
+}
+
+func testUpgradeWithUnreadyPod(t *testing.T, n *namespace) {
+	verify := n.startLoad(t, "")
+	// The container restarts with an image that does not exist, and the StatefulSet controller does not revert that.
+	n.run(t, `kubectl set image pod/waybill-0 waybill="$KUBE_REGISTRY/waybill:missing"
+		kubectl wait --timeout 5m --for=jsonpath={.status.readyReplicas}=2 statefulset/waybill`)
+	_, err := n.try(`helm upgrade waybill "$CHART" --reset-then-reuse-values --set nodes.resources.limits.memory=2Gi`)
+	if want := "only 2 of 3 nodes are ready"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want a refusal with %q", err, want)
+	}
+	n.runGuide(t, "Repair an unready pod", "")
+	awaitHealthy(t, n)
+	verify()
+	limits := n.run(t, `kubectl get pods `+strings.Join(nodePods, " ")+` -o 'jsonpath={.items[*].spec.containers[0].resources.limits.memory}'`)
+	if want := "2Gi 2Gi 2Gi"; limits != want {
+		t.Errorf("got the memory limits %q, want %q", limits, want)
 	}
 }
 

@@ -1,11 +1,15 @@
 {{- if not .Values.externalNATS.url }}
 {{- $nodes := .Values.nodes }}
+{{- $pod := include "waybill.override" (list (include "waybill.nodePod" .) $nodes.podTemplate) }}
+{{- include "waybill.checkUpgrade" (list . (sha256sum $pod)) }}
 {{- $labels := include "waybill.labels" (list . "node") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- $labels | nindent 4 }}
+  annotations:
+    waybill/pod-template: {{ sha256sum $pod | quote }}
 spec:
   replicas: {{ $nodes.replicas }}
   serviceName: {{ .Release.Name }}-nodes
@@ -15,7 +19,7 @@ spec:
   minReadySeconds: 5
   selector:
     matchLabels: {{- $labels | nindent 6 }}
-  template: {{- include "waybill.override" (list (include "waybill.nodePod" .) $nodes.podTemplate) | nindent 4 }}
+  template: {{- $pod | nindent 4 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
