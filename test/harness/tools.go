@@ -112,6 +112,18 @@ func Prometheus(t testing.TB) string {
 	return filepath.Join(dir, "usr", "bin", "prometheus")
 }
 
+// Systemd returns a directory into which Debian's systemd is extracted, with the libraries that systemd-analyze needs.
+func Systemd(t testing.TB) string {
+	t.Helper()
+	packages := []string{"systemd", "libsystemd-shared", "libapparmor1", "libip4tc2", "libkmod2", "libseccomp2"}
+	return installed(t, "systemd", packages, func(dir string) error {
+		if err := runAll(exec.Command("apt-get", "update", "-qq")); err != nil {
+			return err
+		}
+		return extractPackages(dir, packages...)
+	})
+}
+
 // extractPackages downloads Debian packages and extracts them into dir, without running their scripts.
 func extractPackages(dir string, packages ...string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
