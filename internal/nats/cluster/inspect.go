@@ -51,6 +51,8 @@ type Inspector struct {
 	// record is the mesh's layout, or nil. It is cached because it cannot be read without a quorum.
 	record atomic.Pointer[layout.Record]
 	readAt atomic.Pointer[time.Time] // the last attempt to read it
+
+	instances, clocks mesh.Roster // every scrape of /metrics requests the status
 }
 
 // NewInspector returns an Inspector for the mesh in the account of nc.
@@ -207,7 +209,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 		})
 	}
 	if complete {
-		requests.Go(func() { o.wrongClocks = timesync.Problems(ctx, i.nc, idleTimeout) })
+		requests.Go(func() { o.wrongClocks = timesync.Problems(ctx, i.nc, idleTimeout, &i.clocks) })
 		requests.Go(func() { o.hasMetaLeader = callJetStream(ctx, i.nc, "INFO", nil, new(struct{})) == nil })
 		requests.Go(func() { o.instances = i.gatherInstances(ctx, o.stores) })
 	}
@@ -238,6 +240,7 @@ func (i *Inspector) awaitFollowers(ctx context.Context, first []report) []report
 func (i *Inspector) gatherInstances(ctx context.Context, stores []wire.ClusterStore) []wire.Ready {
 	replies, _, _ := mesh.Gather(ctx, i.nc, wire.OpReady.Subject, protocol.Empty{}, mesh.Members[wire.Ready]{
 		Timeout: replyTimeout, Linger: idleTimeout,
+		Roster: &i.instances, Identify: func(r wire.Ready) string { return r.Service + " " + r.Instance },
 		Missing: func(replies []wire.Ready) mesh.Missing { return unownedShards(stores, replies) },
 	})
 	return replies

@@ -34,7 +34,7 @@ type Members[R any] struct {
 	// Linger is how long to wait for the next reply once no member is missing. It is for instances that are in no
 	// list, such as registries and gateways.
 	Linger time.Duration
-	// Roster, which is optional, avoids most of those waits. It needs Identify, which returns the instance of a reply.
+	// Roster, which is optional, avoids most of those waits. Identify returns the instance of a reply, if replies name one.
 	Roster   *Roster
 	Identify func(reply R) string
 }

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 // replied again, Gather returns without Members.Linger. A new instance can be missing from the results until one of its
 // replies is that late. The zero value knows no instance. It is safe for concurrent use.
 type Roster struct {
-	known atomic.Pointer[map[string]bool]
+	known atomic.Pointer[[]string] // sorted
 }
 
 // isComplete reports whether the replies are from exactly the instances in the roster.
@@ -20,27 +21,24 @@ func (m *Members[R]) isComplete(replies []R) bool {
 		return false
 	}
 	known := m.Roster.known.Load()
-	if known == nil || len(*known) != len(replies) {
-		return false
-	}
-	for _, r := range replies {
-		if !(*known)[m.Identify(r)] {
-			return false
-		}
-	}
-	return true
+	return known != nil && len(*known) == len(replies) && slices.Equal(*known, m.instancesOf(replies))
 }
 
 // remember replaces the instances in the roster.
 func (m *Members[R]) remember(replies []R) {
-	if m.Roster == nil {
-		return
+	if m.Roster != nil {
+		m.Roster.known.Store(new(m.instancesOf(replies)))
 	}
-	known := make(map[string]bool, len(replies))
-	for _, r := range replies {
-		known[m.Identify(r)] = true
+}
+
+// instancesOf returns the sorted instances of the replies. Without Identify, only their number tells rosters apart.
+func (m *Members[R]) instancesOf(replies []R) []string {
+	instances := make([]string, len(replies))
+	for i := 0; i < len(replies) && m.Identify != nil; i++ {
+		instances[i] = m.Identify(replies[i])
 	}
-	m.Roster.known.Store(&known)
+	slices.Sort(instances)
+	return instances
 }
 
 // watch ends sub after linger. A further reply until then is from a new instance, so the next request lingers again.

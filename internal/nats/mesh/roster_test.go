@@ -50,3 +50,21 @@ func TestRoster_EndsWaitAndFollowsInstances(t *testing.T) {
 		return gather("a c d", 1, 50*time.Millisecond) == "a c d"
 	})
 }
+
+func TestRoster_CountsRepliesThatNameNoInstance(t *testing.T) {
+	t.Parallel()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	meshtest.Reply(t, nc, "wb.test.who", "")
+	meshtest.Reply(t, nc, "wb.test.who", "")
+	var roster mesh.Roster
+	for _, c := range []struct {
+		expected int
+		linger   time.Duration
+	}{{2, time.Millisecond}, {0, time.Hour}} {
+		members, ctx := mesh.AtLeast[string](c.expected, meshtest.Timeout), meshtest.Context(t)
+		members.Linger, members.Roster = c.linger, &roster
+		if replies, _, err := mesh.Gather(ctx, nc, "wb.test.who", "", members); len(replies) != 2 || err != nil || ctx.Err() != nil {
+			t.Errorf("got %d replies, %v and %v, want 2 before the deadline", len(replies), err, ctx.Err())
+		}
+	}
+}

@@ -123,10 +123,10 @@ func describe(offset time.Duration) string {
 }
 
 // Problems describes the wrong clocks of separate services and of NATS servers that Waybill does not run. linger is how
-// long it waits for each further reply.
-func Problems(ctx context.Context, nc *nats.Conn, linger time.Duration) (problems []string) {
+// long it waits for each further reply. roster may be nil.
+func Problems(ctx context.Context, nc *nats.Conn, linger time.Duration, roster *mesh.Roster) (problems []string) {
 	members := mesh.AtLeast[reading](0, linger)
-	members.Linger = linger
+	members.Linger, members.Roster = linger, roster
 	readings, _, _ := mesh.Gather(ctx, nc, subjectServices, protocol.Empty{}, members) // a silent service has no known problem
 	servers := map[string]time.Duration{}
 	for _, r := range readings {

@@ -86,7 +86,7 @@ func TestSynchronizer_FollowsOnlyNATSServers(t *testing.T) {
 				t.Errorf("got a mesh time %v from the system time, want %v", got, c.want)
 			}
 			meshtest.Eventually(t, "the wrong clocks are named", func() bool {
-				return slices.Equal(timesync.Problems(t.Context(), nc, 50*time.Millisecond), c.problems)
+				return slices.Equal(timesync.Problems(t.Context(), nc, 50*time.Millisecond, nil), c.problems)
 			})
 		})
 	}

@@ -98,6 +98,6 @@ func (s *meshAPI) listBrokers(ctx context.Context, in *brokersInput) (*response[
 }
 
 func (s *meshAPI) listStats(ctx context.Context, _ *empty) (*response[statsResponse], error) {
-	all, missing, err := admin.Stats(ctx, s.nc)
+	all, missing, err := s.instances.Stats(ctx, s.nc)
 	return respond(statsResponse{all, missing}, err)
 }
