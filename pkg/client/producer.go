@@ -11,6 +11,8 @@ type producer struct {
 	id string
 	// ordered is false for independent publishes, for which routers keep no state.
 	ordered bool
+	// isChain is true for a batch that ends at its first failure of any kind.
+	isChain bool
 
 	mu       sync.Mutex
 	sequence uint64
@@ -26,7 +28,7 @@ type producer struct {
 // next sequence number. The lock keeps concurrent publishes in sequence order on the connection. A
 // publish that failed to send is not recorded as a predecessor, so it does not block later ones.
 func (p *producer) send(destination string, expiresMs int64, publish func(clientwire.PublishStamp) error) error {
-	stamp := clientwire.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
+	stamp := clientwire.PublishStamp{Producer: p.id, ExpiresMs: expiresMs, IsChained: p.isChain}
 	if !p.ordered {
 		return publish(stamp)
 	}

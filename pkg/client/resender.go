@@ -125,7 +125,7 @@ func (r *resender) send(c *call, previous uint64, now time.Time) bool {
 		a.usesSlot = !a.ownID && !now.Before(r.slotsFull[l.destination])
 	}
 	l.from.sequence++
-	stamp := clientwire.PublishStamp{Producer: l.from.id, Sequence: l.from.sequence, Previous: previous, ExpiresMs: r.expiry(now)}
+	stamp := clientwire.PublishStamp{Producer: l.from.id, Sequence: l.from.sequence, Previous: previous, ExpiresMs: r.expiry(now), IsChained: l.from.isChain}
 	var slot clientwire.PublishSlot
 	if a.usesSlot {
 		slot = a.slot
@@ -180,7 +180,7 @@ func (r *resender) finish(c *call, err error) error {
 		l.lastStored = max(l.lastStored, a.position)
 	} else {
 		l.stalled = true
-		if code := protocol.CodeOf(err); l.from.failed != nil && (isTransient(err) || code == protocol.CodeQuotaExceeded || code == "") {
+		if code := protocol.CodeOf(err); l.from.failed != nil && (l.from.isChain || isTransient(err) || code == protocol.CodeQuotaExceeded || code == "") {
 			l.from.failed[l.destination] = true
 		}
 	}

@@ -235,3 +235,19 @@ func TestResender_DenialCoversOnlyAttemptsOnItsConnection(t *testing.T) {
 		deny("interrupted", protocol.CodeTimeout)
 	})
 }
+
+// A repetition would name no predecessor, so the router would store it.
+func TestResender_DoesNotRepeatChainAfterRefusal(t *testing.T) {
+	testResender(t, func(f *resenderFixture) {
+		f.from.isChain, f.from.failed = true, make(map[string]bool)
+		f.start("a b c")
+		f.wantSent("a", "b after a", "c after b")
+		f.reply("c", errNoRouter)
+		f.reply("b", protocol.Errorf(protocol.CodeInvalidArgs, "invalid"))
+		f.reply("a", nil)
+		if hopeless := f.probeAfter(resendInterval); len(hopeless) != 1 || hopeless[f.calls["c"]] == nil {
+			f.t.Errorf("got the failures %v, want that of c", hopeless)
+		}
+		f.wantSent()
+	})
+}

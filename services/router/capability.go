@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
@@ -40,3 +41,5 @@ func VerifyPlacement(ctx context.Context, p wire.Placement, secretsDir string) e
 	_ = pool.Close(ctx) // a slow disconnect does not make the placement invalid
 	return err
 }
+
+func (h *host) AcceptsChains() bool { return h.ledger.Gate.Allows(format.OrderedInput) }

@@ -34,6 +34,8 @@ type ShardInfo struct {
 	Outage string `json:"outage,omitempty"`
 	// Frames reports that every router accepts publish frames (see package frame).
 	Frames bool `json:"frames,omitempty"`
+	// Chains reports that every router accepts PublishStamp.IsChained.
+	Chains bool `json:"chains,omitempty"`
 }
 
 // ShardOf returns the shard, from 0 to n-1, of a queue such as /queue/<execution>/<route> or /jobs/<name>. The
@@ -63,7 +65,7 @@ func UserShardSubject(user string, shard int, plain string) string {
 
 // PublishStamp carries the position and expiry of a publish on a shard subject. It
 // travels in the reply subject, which is cheaper to parse than a header:
-// <producer>.<sequence>-<previous>-<expires>.<request id>.
+// <producer>.<sequence>-<previous>-<expires>[-c].<request id>.
 type PublishStamp struct {
 	// Producer identifies the sender. It is one or more subject tokens, usually an inbox.
 	Producer string
@@ -74,7 +76,12 @@ type PublishStamp struct {
 	Previous uint64
 	// ExpiresMs is the router time, in milliseconds since 1970, after which the publish is rejected.
 	ExpiresMs int64
+	// IsChained makes any failure of the publish, and not only a temporary one, fail the publishes that follow it.
+	IsChained bool
 }
+
+// chainedSuffix ends the stamp of a chained publish. Routers that do not know it refuse the stamp.
+const chainedSuffix = "-c"
 
 // AppendReply appends the reply subject up to the request id, which is one token
 // of the caller's choice.
@@ -83,6 +90,9 @@ func (s PublishStamp) AppendReply(b []byte) []byte {
 	b = strconv.AppendUint(append(b, '.'), s.Sequence, 10)
 	b = strconv.AppendUint(append(b, '-'), s.Previous, 10)
 	b = strconv.AppendInt(append(b, '-'), s.ExpiresMs, 10)
+	if s.IsChained {
+		b = append(b, chainedSuffix...)
+	}
 	return append(b, '.')
 }
 
@@ -91,7 +101,8 @@ func (s PublishStamp) AppendReply(b []byte) []byte {
 func ParsePublishStamp(reply string) (PublishStamp, error) {
 	head := reply[:max(strings.LastIndexByte(reply, '.'), 0)]
 	dot := strings.LastIndexByte(head, '.')
-	first, rest, _ := strings.Cut(head[dot+1:], "-")
+	numbers, isChained := strings.CutSuffix(head[dot+1:], chainedSuffix)
+	first, rest, _ := strings.Cut(numbers, "-")
 	second, third, _ := strings.Cut(rest, "-")
 	sequence, errSequence := strconv.ParseUint(first, 10, 64)
 	previous, errPrevious := strconv.ParseUint(second, 10, 64)
@@ -100,5 +111,5 @@ func ParsePublishStamp(reply string) (PublishStamp, error) {
 		return PublishStamp{}, protocol.Errorf(protocol.CodeInvalidArgs,
 			"invalid reply subject %q for a shard publish: use <producer>.<sequence>-<previous>-<expires>.<request id>, with previous 0 or below sequence", reply)
 	}
-	return PublishStamp{Producer: head[:dot], Sequence: sequence, Previous: previous, ExpiresMs: expires}, nil
+	return PublishStamp{Producer: head[:dot], Sequence: sequence, Previous: previous, ExpiresMs: expires, IsChained: isChained}, nil
 }

@@ -114,6 +114,7 @@ func (f *fixture) HeldShards(context.Context) []ReportShard { return slices.Clon
 func (*fixture) ShardCount() int                            { return 4 }
 func (*fixture) Outage() string                             { return "" }
 func (*fixture) AcceptsFrames() bool                        { return true }
+func (*fixture) AcceptsChains() bool                        { return true }
 
 func (*fixture) ProcessStats() ProcessStats {
 	return ProcessStats{Messages: 100, Refused: 7}

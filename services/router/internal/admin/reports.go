@@ -69,6 +69,8 @@ type Host interface {
 	Outage() string
 	// AcceptsFrames reports whether clients may send publish frames.
 	AcceptsFrames() bool
+	// AcceptsChains reports whether clients may send chained publishes.
+	AcceptsChains() bool
 	// ProcessStats returns the statistics that belong to no shard.
 	ProcessStats() ProcessStats
 }
@@ -130,7 +132,9 @@ func (r *Reports) coverage(s *survey) wire.ShardCoverage {
 
 // ShardInfo returns the number of router shards and this router's current time.
 func (r *Reports) ShardInfo(context.Context, protocol.Empty) (clientwire.ShardInfo, error) {
-	return clientwire.ShardInfo{Shards: r.Host.ShardCount(), TimeMs: meshtime.Now().UnixMilli(), Outage: r.Host.Outage(), Frames: r.Host.AcceptsFrames()}, nil
+	return clientwire.ShardInfo{
+		Shards: r.Host.ShardCount(), TimeMs: meshtime.Now().UnixMilli(), Outage: r.Host.Outage(), Frames: r.Host.AcceptsFrames(), Chains: r.Host.AcceptsChains(),
+	}, nil
 }
 
 // Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and

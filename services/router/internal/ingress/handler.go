@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -74,6 +75,9 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, r *route, m *nats
 func (h *handler) admitPublish(m *nats.Msg, r *route, stamp clientwire.PublishStamp) error {
 	return h.admit(m, r, func(p *request, maxPayload PayloadLimit) error {
 		p.Stamp, p.InFrame = stamp, h.inFrame
+		if stamp.IsChained {
+			p.Needs = format.OrderedInput
+		}
 		if r.NamedQueue != "" {
 			if err := p.extractJobHeaders(m.Header, r.namespace); err != nil {
 				return err

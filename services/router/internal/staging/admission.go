@@ -53,8 +53,11 @@ func (ad *Admission) Unreserve(size int64) { ad.queuedBytes.Add(-size - publicat
 
 // admit returns QUOTA_EXCEEDED if a publish to the given queues exceeds a quota. A repeat of
 // a stored publish is always admitted: it stores nothing, and a refusal would wrongly report that
-// the message was not stored.
+// the message was not stored. admit returns UNSUPPORTED for a chained publish that needs a remote broker.
 func (ad *Admission) admit(p *Publication, to ...*queue.Queue) error {
+	if err := checkChain(p, ad.Stores, to); err != nil {
+		return err
+	}
 	err := ad.checkQuotas(p, to)
 	if p.isRepeat = (err != nil || len(ad.depths) > 0) && ad.isRepeat(p); p.isRepeat {
 		return nil

@@ -79,15 +79,15 @@ func (t *producerTable) admit(stamp clientwire.PublishStamp, to *publish.Route, 
 }
 
 // fail records the failure of an admitted publish. If a retry could succeed, the
-// publish's successors are rejected so that they do not overtake the retry.
+// publish's successors are rejected so that they do not overtake the retry. So are those of a chained publish.
 func (t *producerTable) fail(stamp clientwire.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
 	noSlot := errors.Is(err, ledger.ErrNoPublishSlot) // the producer retries without a slot
 	retryable := noSlot || errors.Is(err, ledger.ErrDedupFull) || code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
-	if stamp.Sequence == 0 || !retryable {
+	if stamp.Sequence == 0 || !retryable && !stamp.IsChained {
 		return
 	}
-	if code == protocol.CodeLimitExceeded || code == protocol.CodeTimeout {
+	if !retryable || code == protocol.CodeLimitExceeded || code == protocol.CodeTimeout {
 		err = errSequenceGap // the successors are certainly not stored
 	}
 	key := producerKey(stamp, to)

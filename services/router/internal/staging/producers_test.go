@@ -42,6 +42,18 @@ func TestProducerTable_RetryableFailureRejectsSuccessors(t *testing.T) {
 	}
 }
 
+func TestProducerTable_AnyFailureEndsChain(t *testing.T) {
+	t.Parallel()
+	var table producerTable
+	refused := stampAt(1, 0)
+	refused.IsChained = true
+	wantAdmit(t, &table, refused, "a", nil)
+	table.fail(refused, &publish.Route{Queue: "a"}, protocol.Errorf(protocol.CodePayloadTooLarge, "too large"))
+	wantAdmit(t, &table, stampAt(2, 1), "a", errSequenceGap)
+	wantAdmit(t, &table, stampAt(3, 2), "a", errSequenceGap)
+	wantAdmit(t, &table, stampAt(4, 0), "a", nil)
+}
+
 // The producer repeats such a publish without its id, so later publishes must not overtake it.
 func TestProducerTable_RefusedGeneratedIDRejectsSuccessors(t *testing.T) {
 	t.Parallel()

@@ -84,6 +84,9 @@ func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 // publishToPubSub publishes p on a pub/sub broker, which may have subscribers that do not use
 // Waybill.
 func (st *Stager) publishToPubSub(p *Publication, r *stores.Remote) error {
+	if p.Stamp.IsChained {
+		return errRemoteChain
+	}
 	if err := r.Store.CheckSupport(p.requirements()); err != nil {
 		return err
 	}

@@ -29,16 +29,21 @@ func NewReplier(conn Sender, log *slog.Logger) *Replier { return &Replier{conn: 
 // Refuse ends the span of p and replies with err in the format that its sender expects.
 func (r *Replier) Refuse(p *Request, err error) {
 	tracing.EndPublish(p.Span, "", err)
-	if p.IsCall {
+	switch {
+	case p.IsCall:
 		r.RefuseCall(p.Reply, err)
-		return
+	case p.Stamp.IsChained && protocol.CodeOf(err) == protocol.CodeUnsupported:
+		r.send(p.Reply, errorMessage(err)) // counting it would raise an alert, although the producer continues without a chain
+	default:
+		r.RefusePublish(p.Reply, err)
 	}
-	r.RefusePublish(p.Reply, err)
 }
 
 // RefusePublish replies to a plain publish with err.
-func (r *Replier) RefusePublish(reply string, err error) {
-	r.refuse(reply, &nats.Msg{Data: protocol.MarshalErrorBody(protocol.AsError(err))})
+func (r *Replier) RefusePublish(reply string, err error) { r.refuse(reply, errorMessage(err)) }
+
+func errorMessage(err error) *nats.Msg {
+	return &nats.Msg{Data: protocol.MarshalErrorBody(protocol.AsError(err))}
 }
 
 // RefuseCall replies with err in the error format of functions.
@@ -52,6 +57,10 @@ func (r *Replier) Refused() uint64 { return r.refused.Load() }
 
 func (r *Replier) refuse(reply string, m *nats.Msg) {
 	r.refused.Add(1)
+	r.send(reply, m)
+}
+
+func (r *Replier) send(reply string, m *nats.Msg) {
 	if reply == "" {
 		return
 	}
