@@ -36,7 +36,12 @@ type site struct {
 
 func newSite(t *testing.T, meshArgs ...string) *site {
 	t.Helper()
-	s := &site{t: t, mesh: harness.Start(t, meshArgs...), postgres: harness.StartPostgres(t)}
+	return newSiteOn(t, harness.Start(t, meshArgs...))
+}
+
+func newSiteOn(t *testing.T, mesh *harness.Mesh) *site {
+	t.Helper()
+	s := &site{t: t, mesh: mesh, postgres: harness.StartPostgres(t)}
 	s.url = s.postgres.URL("postgres")
 	var err error
 	if s.db, err = pgxpool.New(t.Context(), s.url+"?pool_max_conns=40"); err != nil {

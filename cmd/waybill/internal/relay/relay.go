@@ -50,6 +50,7 @@ type store interface {
 // publisher is the part of Mesh that a Relay uses.
 type publisher interface {
 	PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error)
+	PublishChain(ctx context.Context, messages []client.Message) (stored int, err error)
 	StartEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
 	CloseEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
 	ExecutionStatus(ctx context.Context, execution string) (client.ExecutionStatus, error)
@@ -63,6 +64,9 @@ type outcome struct {
 	refused   map[int64]error
 	failure   error // the temporary or unknown result that ended the batch
 }
+
+// isEmpty reports whether no row has changed.
+func (o *outcome) isEmpty() bool { return len(o.published)+len(o.refused) == 0 }
 
 // Relay publishes the rows of one table, with one goroutine for each destination that has rows.
 type Relay struct {
@@ -166,7 +170,7 @@ func (r *Relay) drain(ctx, publishing context.Context, destination string) {
 			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil && !errors.Is(err, errInputPending) {
 				r.log.Warn("failed to publish rows; retrying", "destination", destination, "error", err)
 			}
-		case len(result.published)+len(result.refused) == 0 && r.retire(destination):
+		case result.isEmpty() && r.retire(destination):
 			return
 		case len(result.published) > 0:
 			backoff, limit = 0, maxBatchRows
@@ -247,11 +251,13 @@ func (r *Relay) outcomeOfRequest(request *row, err error) outcome {
 // publish publishes rows in order, until one has a temporary failure or starting ends. It skips the rows that
 // follow a refused row of their group.
 func (r *Relay) publish(starting, publishing context.Context, destination string, rows []row) outcome {
-	result, blocked := outcome{refused: map[int64]error{}}, map[string]bool{}
+	result, blocked := r.publishChain(publishing, destination, rows), map[string]bool{}
+	rows = rows[len(result.published):]
 	refuse := func(refused *row, err error) {
 		result.refused[refused.id], blocked[refused.group] = err, refused.group != ""
 	}
-	for len(rows) > 0 && result.failure == nil && starting.Err() == nil {
+	// An empty outcome would mean that the destination has no rows.
+	for len(rows) > 0 && result.failure == nil && (starting.Err() == nil || result.isEmpty()) {
 		// A refusal does not stop the later messages of a pipeline, so a pipeline has at most one row per group.
 		var sent []*row
 		var messages []client.Message

@@ -30,6 +30,9 @@ type fake struct {
 	revoked  error
 	isCutOff bool
 	claims   int
+	// lacksChains makes the mesh behave as with a remote broker.
+	lacksChains bool
+	pipelines   int // the calls that have published
 }
 
 // add inserts rows whose names have the form NAME or NAME@GROUP.
@@ -104,7 +107,25 @@ func (f *fake) record(destination string, result outcome) {
 }
 
 // PublishMany fails the messages after a temporary error, and continues after a refusal, as the mesh does.
-func (f *fake) PublishMany(ctx context.Context, messages []client.Message) (results []client.Result, _ error) {
+func (f *fake) PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error) {
+	f.change(func() { f.pipelines++ })
+	return f.publish(ctx, messages), nil
+}
+
+func (f *fake) PublishChain(ctx context.Context, messages []client.Message) (int, error) {
+	if f.lacksChains {
+		return 0, protocol.Errorf(protocol.CodeUnsupported, "no chains")
+	}
+	f.change(func() { f.pipelines++ })
+	for i := range messages {
+		if err := f.publish(ctx, messages[i:i+1])[0].Err; err != nil {
+			return i, err
+		}
+	}
+	return len(messages), nil
+}
+
+func (f *fake) publish(ctx context.Context, messages []client.Message) (results []client.Result) {
 	var failure error
 	for _, m := range messages {
 		if !sleep(ctx, f.latency[string(m.Data)]) {
@@ -123,7 +144,7 @@ func (f *fake) PublishMany(ctx context.Context, messages []client.Message) (resu
 			results = append(results, client.Result{Err: err})
 		})
 	}
-	return results, nil
+	return results
 }
 
 func (f *fake) StartEncodedExecution(ctx context.Context, execution string, request []byte) (_ client.ExecutionStatus, err error) {
@@ -154,10 +175,46 @@ func (f *fake) want(t *testing.T, stored string, refused int) {
 	}
 }
 
+// inBubble runs test on a mesh with chains, and on one without.
 func inBubble(t *testing.T, test func(t *testing.T, f *fake)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		test(t, &fake{rows: map[string][]row{}, refused: map[int64]error{}, errors: map[string]error{}, latency: map[string]time.Duration{}})
+	for _, lacksChains := range []bool{false, true} {
+		t.Run(fmt.Sprint("lacksChains=", lacksChains), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				test(t, &fake{
+					rows: map[string][]row{}, refused: map[int64]error{}, errors: map[string]error{}, latency: map[string]time.Duration{}, lacksChains: lacksChains,
+				})
+			})
+		})
+	}
+}
+
+func TestRelay_PipelinesGroupOnlyInChain(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/topic/t", "1@a", "2@a", "3", "4@a")
+		f.run(t, time.Second)
+		f.want(t, "1@a 2@a 3 4@a", 0)
+		if want := map[bool]int{false: 1, true: 3}[f.lacksChains]; f.pipelines != want {
+			t.Errorf("got %d pipelines, want %d", f.pipelines, want)
+		}
+	})
+}
+
+func TestRelay_InvalidRowEndsChain(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/topic/t", "1@a", "2@a", "3@a", "4@b", "5@b")
+		f.rows["/topic/t"][1].headers = map[string]string{protocol.HeaderDelayMs: "soon"}
+		f.run(t, time.Second)
+		f.want(t, "1@a 4@b 5@b", 1)
+	})
+}
+
+func TestRelay_RecordsRefusalThatOutlastsItsBatch(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/topic/t", "1@a", "2@a", "3")
+		f.errors["1@a"], f.latency["1@a"] = protocol.Errorf(protocol.CodePayloadTooLarge, "too large"), 2*batchDuration
+		f.run(t, time.Minute)
+		f.want(t, "3", 1)
 	})
 }
 
@@ -292,9 +349,13 @@ func TestRelay_ShutdownRecordsRunningPublish(t *testing.T) {
 		f.latency["1@a"], f.latency["hung"] = time.Second, time.Hour
 		start := time.Now()
 		f.run(t, time.Millisecond)
-		f.want(t, "1@a", 0)
-		if got := time.Since(start); got != time.Millisecond+stopGrace || len(f.rows["/topic/slow"]) != 1 {
-			t.Errorf("got the rows %v after %v, want 2@a and hung after %v", f.rows, got, stopGrace)
+		stored, left := "1@a 2@a", 0
+		if f.lacksChains { // the second row was not sent yet
+			stored, left = "1@a", 1
+		}
+		f.want(t, stored, 0)
+		if got := time.Since(start); got != time.Millisecond+stopGrace || len(f.rows["/topic/slow"]) != left {
+			t.Errorf("got the rows %v after %v, want hung and %d more after %v", f.rows, got, left, stopGrace)
 		}
 	})
 }
