@@ -63,6 +63,7 @@ type outcome struct {
 	published []int64
 	refused   map[int64]error
 	failure   error // the temporary or unknown result that ended the batch
+	isLast    bool  // the destination had no further row, which saves the transaction that would find none
 }
 
 // isEmpty reports whether no row has changed.
@@ -170,7 +171,7 @@ func (r *Relay) drain(ctx, publishing context.Context, destination string) {
 			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil && !errors.Is(err, errInputPending) {
 				r.log.Warn("failed to publish rows; retrying", "destination", destination, "error", err)
 			}
-		case result.isEmpty() && r.retire(destination):
+		case (result.isEmpty() || result.isLast) && r.retire(destination):
 			return
 		case len(result.published) > 0:
 			backoff, limit = 0, maxBatchRows

@@ -88,8 +88,9 @@ func (f *fake) claimStarts(_ context.Context, destinations []string, start func(
 		f.claims++
 		for _, destination := range destinations {
 			if i := slices.IndexFunc(f.rows[destination], func(r row) bool { return f.refused[r.id] == nil }); i >= 0 && size < maxBatchBytes {
-				rows[destination] = f.rows[destination][i]
-				size += len(rows[destination].payload)
+				r := f.rows[destination][i]
+				r.isLast = i == len(f.rows[destination])-1
+				rows[destination], size = r, size+len(r.payload)
 			}
 		}
 	})
@@ -257,6 +258,16 @@ func TestRelay_StartsShareTransactionsButNotFailures(t *testing.T) {
 		f.stored, f.errors["501"] = nil, nil
 		f.run(t, time.Second)
 		f.want(t, "e501:501", 1)
+	})
+}
+
+func TestRelay_StartNeedsOneTransaction(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/start/e", "1")
+		f.run(t, time.Millisecond)
+		if f.want(t, "e:1", 0); f.claims != 1 {
+			t.Errorf("got %d transactions, want 1", f.claims)
+		}
 	})
 }
 

@@ -20,6 +20,7 @@ type row struct {
 	group, dedupID      string
 	createdAt           time.Time
 	headers             map[string]string
+	isLast              bool // its destination had no further row to publish; only claimStarts sets it
 }
 
 // message converts r to a publish. Every error is a reason to refuse the row.

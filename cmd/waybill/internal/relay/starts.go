@@ -17,7 +17,7 @@ const (
 	lockDestinations = `SELECT name FROM unnest($1::text[]) name
 WHERE pg_try_advisory_xact_lock('waybill_outbox'::regclass::oid::int, hashtext(name))`
 
-	selectStarts = `SELECT name, id, payload
+	selectStarts = `SELECT name, id, payload, NOT EXISTS (SELECT FROM waybill_outbox WHERE destination = name AND error IS NULL AND id > sized.id OFFSET 0)
 FROM (SELECT *, sum(octet_length(payload)) OVER (ORDER BY id) - octet_length(payload) AS bytes_before FROM unnest($1::text[]) name, LATERAL (
 	SELECT id, payload FROM waybill_outbox WHERE destination = name AND error IS NULL ORDER BY id LIMIT 1 FOR UPDATE) locked) sized
 WHERE bytes_before < $2`
@@ -42,7 +42,7 @@ func (t *Table) claimStarts(ctx context.Context, destinations []string, start fu
 		var r row
 		rows := map[string]row{}
 		found, _ = tx.Query(ctx, selectStarts, locked, maxBatchBytes)
-		if _, err := pgx.ForEachRow(found, []any{&destination, &r.id, &r.payload}, func() error {
+		if _, err := pgx.ForEachRow(found, []any{&destination, &r.id, &r.payload, &r.isLast}, func() error {
 			rows[destination] = r
 			return nil
 		}); err != nil || len(rows) == 0 {
@@ -121,6 +121,7 @@ func (r *Relay) startAll(ctx context.Context, rows map[string]row) (_ map[string
 		requests.Go(func() {
 			execution, _ := startedBy(destination)
 			result := r.start(ctx, execution, &request)
+			result.isLast = request.isLast
 			mu.Lock()
 			defer mu.Unlock()
 			results[destination] = result
