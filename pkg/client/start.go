@@ -101,10 +101,20 @@ func firstValues(headers map[string][]string) map[string]string {
 
 // StartEncodedExecution is like StartExecution for a request that is already encoded as JSON, as in an outbox row.
 func (c *Client) StartEncodedExecution(ctx context.Context, execution string, request []byte) (ExecutionStatus, error) {
+	return c.startEncoded(ctx, execution, request, false)
+}
+
+// SendEncodedStart is like StartEncodedExecution, but is faster, because the mesh reports no status.
+func (c *Client) SendEncodedStart(ctx context.Context, execution string, request []byte) error {
+	_, err := c.startEncoded(ctx, execution, request, true)
+	return err
+}
+
+func (c *Client) startEncoded(ctx context.Context, execution string, request []byte, isMinimal bool) (ExecutionStatus, error) {
 	if !isJSONObject(request) {
 		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid start request; the execution was not started: send one JSON object")
 	}
-	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: json.RawMessage(request)})
+	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: json.RawMessage(request), isMinimal: isMinimal})
 }
 
 // CloseEncodedExecution is like CloseExecutionWith for a request that is already encoded as JSON, as in an outbox row.

@@ -19,8 +19,8 @@ import (
 )
 
 var (
-	rows   = flag.Int("rows", 40_000, "number of rows in each measurement of publishes")
-	starts = flag.Int("starts", 8_000, "number of runs in each measurement of starts")
+	rows   = flag.Int("rows", 25_000, "number of rows in each measurement of publishes")
+	starts = flag.Int("starts", 7_000, "number of runs in each measurement of starts")
 )
 
 // callers is the number of concurrent direct starts, which is also the limit of a relay.

@@ -51,7 +51,7 @@ type store interface {
 type publisher interface {
 	PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error)
 	PublishChain(ctx context.Context, messages []client.Message) (stored int, err error)
-	StartEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
+	SendEncodedStart(ctx context.Context, execution string, request []byte) error
 	CloseEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
 	ExecutionStatus(ctx context.Context, execution string) (client.ExecutionStatus, error)
 	Err() error

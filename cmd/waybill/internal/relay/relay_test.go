@@ -148,14 +148,14 @@ func (f *fake) publish(ctx context.Context, messages []client.Message) (results 
 	return results
 }
 
-func (f *fake) StartEncodedExecution(ctx context.Context, execution string, request []byte) (_ client.ExecutionStatus, err error) {
+func (f *fake) SendEncodedStart(ctx context.Context, execution string, request []byte) (err error) {
 	sleep(ctx, f.latency["start"])
 	f.change(func() {
 		if err = f.errors[string(request)]; err == nil {
 			f.stored = append(f.stored, execution+":"+string(request))
 		}
 	})
-	return client.ExecutionStatus{}, err
+	return err
 }
 
 func (f *fake) Err() error { return f.revoked }
@@ -418,7 +418,7 @@ func TestParseURL_ResolvesAndHidesSecrets(t *testing.T) {
 }
 
 func (f *fake) CloseEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error) {
-	return f.StartEncodedExecution(ctx, execution, request)
+	return client.ExecutionStatus{}, f.SendEncodedStart(ctx, execution, request)
 }
 
 func (*fake) ExecutionStatus(context.Context, string) (client.ExecutionStatus, error) {

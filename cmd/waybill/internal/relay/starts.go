@@ -21,6 +21,9 @@ WHERE pg_try_advisory_xact_lock('waybill_outbox'::regclass::oid::int, hashtext(n
 FROM (SELECT *, sum(octet_length(payload)) OVER (ORDER BY id) - octet_length(payload) AS bytes_before FROM unnest($1::text[]) name, LATERAL (
 	SELECT id, payload FROM waybill_outbox WHERE destination = name AND error IS NULL ORDER BY id LIMIT 1 FOR UPDATE) locked) sized
 WHERE bytes_before < $2`
+
+	// deleteStarts has a redundant first condition, which selects the primary key whatever the statistics are.
+	deleteStarts = `DELETE FROM waybill_outbox WHERE destination = ANY($1) AND (destination, id) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))`
 )
 
 // startedBy returns the execution that the rows of a destination start, and reports whether they start one.
@@ -48,8 +51,23 @@ func (t *Table) claimStarts(ctx context.Context, destinations []string, start fu
 		}); err != nil || len(rows) == 0 {
 			return err
 		}
-		return record(ctx, tx, start(rows))
+		return recordStarts(ctx, tx, start(rows))
 	})
+}
+
+// recordStarts is like record for several destinations. One statement deletes all rows, because planning costs more than deleting.
+func recordStarts(ctx context.Context, tx pgx.Tx, results map[string]outcome) error {
+	var destinations []string
+	var ids []int64
+	batch := &pgx.Batch{}
+	for destination, result := range results {
+		for _, id := range result.published {
+			destinations, ids = append(destinations, destination), append(ids, id)
+		}
+		queueRefusals(batch, destination, result)
+	}
+	batch.Queue(deleteStarts, destinations, ids)
+	return tx.SendBatch(ctx, batch).Close()
 }
 
 // startBatch holds the destinations whose starts share a transaction. Each start has its own destination, so a
@@ -133,6 +151,5 @@ func (r *Relay) startAll(ctx context.Context, rows map[string]row) (_ map[string
 
 // start sends the start request in a row. Repeating it is harmless, because an equal request for the same id succeeds.
 func (r *Relay) start(ctx context.Context, execution string, request *row) outcome {
-	_, err := r.mesh.StartEncodedExecution(ctx, execution, request.payload)
-	return r.outcomeOfRequest(request, err)
+	return r.outcomeOfRequest(request, r.mesh.SendEncodedStart(ctx, execution, request.payload))
 }

@@ -204,7 +204,7 @@ func (t *Table) claim(ctx context.Context, destination string, limit int, publis
 		if err := checkNoInput(ctx, tx, destination); err != nil {
 			return err
 		}
-		return record(ctx, tx, map[string]outcome{destination: publish(rows)})
+		return record(ctx, tx, destination, publish(rows))
 	})
 }
 
@@ -216,14 +216,16 @@ func (t *Table) transact(ctx context.Context, do func(pgx.Tx) error) error {
 	return nil
 }
 
-// record deletes the published rows of each destination, and stores the errors of the refused ones.
-func record(ctx context.Context, tx pgx.Tx, results map[string]outcome) error {
+// record deletes the published rows of a destination, and stores the errors of the refused ones.
+func record(ctx context.Context, tx pgx.Tx, destination string, result outcome) error {
 	batch := &pgx.Batch{}
-	for destination, result := range results {
-		batch.Queue(deleteRows, destination, result.published)
-		for id, refusal := range result.refused {
-			batch.Queue(refuseRow, destination, id, strings.ToValidUTF8(refusal.Error(), "?"))
-		}
-	}
+	batch.Queue(deleteRows, destination, result.published)
+	queueRefusals(batch, destination, result)
 	return tx.SendBatch(ctx, batch).Close()
+}
+
+func queueRefusals(batch *pgx.Batch, destination string, result outcome) {
+	for id, refusal := range result.refused {
+		batch.Queue(refuseRow, destination, id, strings.ToValidUTF8(refusal.Error(), "?"))
+	}
 }
