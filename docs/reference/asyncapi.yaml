@@ -662,6 +662,7 @@ components:
         Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
         x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
         x-schedule-tick: {type: string, description: "Set by a cron schedule to the time of the tick, in RFC 3339 and UTC."}
+        x-schedule-trigger: {type: string, description: "Set by a cron schedule to the id of the trigger that has published the message."}
 
     PublishAck:
       type: object

@@ -15,6 +15,8 @@ const (
 	HeaderScheduleName = "x-schedule-name"
 	// HeaderScheduleTick is the time for which the message was scheduled, in RFC 3339 and UTC.
 	HeaderScheduleTick = "x-schedule-tick"
+	// HeaderScheduleTrigger is the id of the trigger that has published the message. A regular tick lacks it.
+	HeaderScheduleTrigger = "x-schedule-trigger"
 )
 
 // Limits of cron schedules.
@@ -87,11 +89,20 @@ type Schedule struct {
 	// Actor added or last replaced the schedule, at UpdatedAt. For a declared schedule, it is the name of a worker.
 	Actor     string    `json:"actor,omitempty"`
 	UpdatedAt time.Time `json:"updated_at"`
-	// NextRun is the next tick to publish. It is in the past while that tick is being retried.
+	// Paused reports whether the schedule publishes no ticks. PausedBy has paused it, at PausedAt.
+	Paused   bool      `json:"paused,omitempty"`
+	PausedBy string    `json:"paused_by,omitempty"`
+	PausedAt time.Time `json:"paused_at,omitzero"`
+	// EndedAt is when the application's workers ceased to declare the schedule. Replies include such a schedule only
+	// while it is paused.
+	EndedAt time.Time `json:"ended_at,omitzero"`
+	// NextRun is the next tick to publish. It is in the past while that tick is being retried, and zero during a pause.
 	NextRun time.Time `json:"next_run,omitzero"`
 	// LastRun is the last tick that was published, as the message LastMessageID. With Start, there is no id.
 	LastRun       time.Time `json:"last_run,omitzero"`
 	LastMessageID string    `json:"last_message_id,omitempty"`
+	// LastTrigger is the last trigger that was published. It changes neither LastRun nor NextRun.
+	LastTrigger ScheduleTrigger `json:"last_trigger,omitzero"`
 	// Skipped counts the ticks that SkipIfPending has skipped. The last one was LastSkipped.
 	Skipped     int64     `json:"skipped,omitempty"`
 	LastSkipped time.Time `json:"last_skipped,omitzero"`
@@ -129,6 +140,8 @@ type ScheduleRemoveRequest struct {
 type SchedulesRequest struct {
 	// After is the last name of the previous page.
 	After string `json:"after,omitempty"`
+	// Applications selects the schedules that these applications declare.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // SchedulesPage is the reply to SchedulesRequest.

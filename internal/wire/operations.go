@@ -112,6 +112,16 @@ var (
 	OpUpgradeStatus   = query[protocol.Empty, UpgradeStatus](clientwire.Prefix+"upgrade.status", RoleViewer)
 )
 
+// Operations of the registry on existing schedules. OpScheduleList is OpSchedules for restricted operators. It has its
+// own subject because a registry of 0.4.0 would not confine the request, and would return every payload.
+var (
+	OpScheduleList    = perApplication(query[SchedulesRequest, SchedulesPage](clientwire.Prefix+"registry.schedule.list", RoleViewer))
+	OpSchedulePause   = perApplication(change[ScheduleRequest, SchedulePauseReply](clientwire.Prefix+"registry.schedule.pause", RoleOperator, "schedule.pause"))
+	OpScheduleResume  = perApplication(change[ScheduleRequest, SchedulePauseReply](clientwire.Prefix+"registry.schedule.resume", RoleOperator, "schedule.resume"))
+	OpScheduleShow    = perApplication(query[ScheduleRequest, Schedule](clientwire.Prefix+"registry.schedule.show", RoleViewer))
+	OpScheduleTrigger = perApplication(change[ScheduleTriggerRequest, ScheduleTriggerReply](clientwire.Prefix+"registry.schedule.trigger", RoleOperator, "schedule.trigger"))
+)
+
 // Operations of the registry that merge the replies of all shards, so that an SDK needs only one request.
 var (
 	OpExecutionList = perApplication(query[ExecutionsRequest, clientwire.ExecutionList](clientwire.SubjectExecutionList, RoleViewer))

@@ -64,14 +64,6 @@ func AllWebhooks(ctx context.Context, nc *nats.Conn, q wire.WebhooksRequest) ([]
 	})
 }
 
-// AllSchedules returns all schedules, sorted by name.
-func AllSchedules(ctx context.Context, nc *nats.Conn, q wire.SchedulesRequest) ([]wire.Schedule, error) {
-	return readPages(ctx, nc, wire.OpSchedules, &q, func(p wire.SchedulesPage) ([]wire.Schedule, bool) {
-		q.After = last(p.Schedules).Name
-		return p.Schedules, p.More
-	})
-}
-
 // AllTasks returns all tasks, newest first.
 func AllTasks(ctx context.Context, nc *nats.Conn, q wire.TasksRequest) ([]wire.Task, error) {
 	return readPages(ctx, nc, wire.OpTasks, &q, func(p wire.TasksPage) ([]wire.Task, bool) {

@@ -78,6 +78,13 @@ var samples = map[string]struct {
 		`schedule=s topic=t cron="0 3 * * *"`, "",
 	},
 	wire.OpScheduleRemove.Subject: {wire.ScheduleRemoveRequest{Name: "s"}, protocol.Empty{}, "schedule=s", ""},
+	wire.OpSchedulePause.Subject: {
+		wire.ScheduleRequest{Name: "s"}, wire.SchedulePauseReply{Schedule: wire.Schedule{Payload: []byte(secret)}, Changed: true}, "schedule=s", "changed=true",
+	},
+	wire.OpScheduleResume.Subject: {wire.ScheduleRequest{Name: "s"}, wire.SchedulePauseReply{}, "schedule=s", "changed=false"},
+	wire.OpScheduleTrigger.Subject: {
+		wire.ScheduleTriggerRequest{Name: "s", ID: "a"}, wire.ScheduleTriggerReply{Execution: "e", Duplicate: true}, "schedule=s trigger=a", "execution=e duplicate=true",
+	},
 	wire.SubjectRouterShard + "*." + wire.VerbAcceptLoss: {
 		wire.AcceptLossRequest{}, wire.AcceptLossReply{Missing: 2}, "all=true", "missing=2",
 	},

@@ -29,6 +29,8 @@ const (
 	StateValues         Feature = "state-values"
 	SharedConcurrency   Feature = "shared-concurrency"
 	DeclaredSchedules   Feature = "declared-schedules"
+	ScheduleControls    Feature = "schedule-controls"
+	SaltedTicks         Feature = "salted-ticks"
 	MetricsRole         Feature = "metrics-role"
 )
 
@@ -48,5 +50,7 @@ var features = []Requirement{
 	{StateValues, 7, "A handler can set the state value of its run"},
 	{SharedConcurrency, 7, "A stage's queue_concurrency and group_concurrency span its runs; set run_concurrency first to limit each run"},
 	{DeclaredSchedules, 7, "An application declares its schedules in its code"},
+	{ScheduleControls, 7, "Operators can pause and trigger a schedule"},
+	{SaltedTicks, 7, "A tick whose run id another application has taken starts its run under another id"},
 	{MetricsRole, 7, "A user can have the role metrics, which reads only /metrics"},
 }

@@ -1,6 +1,7 @@
 package schedules
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -127,7 +128,8 @@ func (d Declared) loadAll(ctx context.Context, application string) (records map[
 	return records, others, err
 }
 
-// endUndeclared ends the schedules that are not wanted, and returns them in the order in which they have ended.
+// endUndeclared ends the schedules that are not wanted, and returns them in the order in which they have ended. Paused
+// ones come last, because discarding one also discards its pause.
 func (d Declared) endUndeclared(ctx context.Context, records map[string]*record, wanted map[string]Declaration) (ended []*record, _ error) {
 	for name, r := range records {
 		if _, isWanted := wanted[name]; isWanted || !r.exists() {
@@ -141,7 +143,7 @@ func (d Declared) endUndeclared(ctx context.Context, records map[string]*record,
 		}
 		ended = append(ended, r)
 	}
-	slices.SortFunc(ended, func(a, b *record) int { return a.EndedAt.Compare(b.EndedAt) })
+	slices.SortFunc(ended, func(a, b *record) int { return cmp.Or(a.PausedAt.Compare(b.PausedAt), a.EndedAt.Compare(b.EndedAt)) })
 	return ended, nil
 }
 
@@ -205,7 +207,11 @@ func (r *record) calendar() (*calendar, error) {
 // isActive reports whether r exists and has not ended.
 func (r *record) isActive() bool { return r.exists() && r.EndedAt.IsZero() }
 
-// hasExpired reports whether r has ended and no longer needs its position.
+// isListed reports whether requests can see r. A paused schedule outlasts its end, so that a rollback and a later
+// deployment do not undo the pause.
+func (r *record) isListed() bool { return r.isActive() || r.exists() && r.Paused }
+
+// hasExpired reports whether r has ended and no longer needs its position or its pause.
 func (r *record) hasExpired(now time.Time) bool {
-	return !r.EndedAt.IsZero() && now.Sub(r.EndedAt) >= endedRetention
+	return !r.Paused && !r.EndedAt.IsZero() && now.Sub(r.EndedAt) >= endedRetention
 }

@@ -18,6 +18,10 @@ var (
 	flagHint = regexp.MustCompile(` \(--[a-z, -]+\)`)
 )
 
+func isDeclaredName(name string) bool {
+	return len(name) <= scope.MaxName && validDeclaredName.MatchString(name)
+}
+
 // Parse validates a schedule that an application declares, and returns its stored form. Every destination must belong
 // to the application, which is why a tick needs no further check of permissions.
 func Parse(application string, d clientwire.DeclaredSchedule) (wire.ScheduleSpec, error) {

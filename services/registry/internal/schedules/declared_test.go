@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -19,11 +18,7 @@ func shopJob(name, cron, payload string) clientwire.DeclaredSchedule {
 	return clientwire.DeclaredSchedule{Name: name, Cron: cron, Queue: "shop.clean", Function: "shop.clean", Payload: []byte(payload)}
 }
 
-func (f *fixture) declared() Declared {
-	gate := format.NewGate(format.Current())
-	gate.Set(format.Newest)
-	return Declared{Bucket: f.bucket, Gate: gate}
-}
+func (f *fixture) declared() Declared { return Declared{Bucket: f.bucket, Gate: f.gate} }
 
 // declare applies the schedules of the live workers of the application shop, and returns the number that are in effect.
 func (f *fixture) declare(all ...clientwire.DeclaredSchedule) int {

@@ -1,8 +1,11 @@
 package schedules
 
 import (
+	"cmp"
 	"context"
+	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -17,16 +20,43 @@ func startRequest(t Tick) clientwire.ExecutionStartRequest {
 	}
 }
 
-// checkLastRun returns errPending if the execution of the last published tick has not finished.
-func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
-	if rec.LastRun.IsZero() {
-		return nil
+// checkRunnable returns errPending or EXECUTION_CLOSED if the state of an execution rules out a run of the schedule.
+func checkRunnable(ctx context.Context, p Publisher, rec *record) error {
+	if rec.avoidsOverlap() {
+		return checkLastRuns(ctx, p, rec)
 	}
-	status, err := r.publisher.Status(ctx, rec.ExecutionID(rec.LastRun))
-	if err == nil && status.State != "" && !status.Finished {
-		return errPending
+	return checkNotExpired(ctx, p, rec)
+}
+
+// avoidsOverlap reports whether the schedule starts an execution only after its previous one has finished.
+func (r *record) avoidsOverlap() bool { return r.Start != "" && r.SkipIfPending }
+
+// checkLastRuns returns errPending if the execution of the last tick or of the last trigger has not finished.
+func checkLastRuns(ctx context.Context, p Publisher, rec *record) error {
+	var ofTick, ofTrigger string
+	if !rec.LastRun.IsZero() {
+		ofTick = rec.tick(rec.LastRun).executionID()
 	}
-	return err
+	if n := len(rec.Triggers); n > 0 {
+		if isRecent(rec.Triggers[n-1].AttemptAt, meshtime.Now()) {
+			return errPending
+		}
+		ofTrigger = rec.Triggers[n-1].Execution
+	}
+	for _, id := range []string{ofTick, ofTrigger} {
+		if id == "" {
+			continue
+		}
+		if status, err := p.Status(ctx, id); err != nil || status.State != "" && !status.Finished {
+			return cmp.Or(err, errPending)
+		}
+	}
+	return nil
+}
+
+// isRecent reports whether an attempt that began at the given time may still be starting its execution.
+func isRecent(began, now time.Time) bool {
+	return now.Sub(began) < claimDuration && !exceedsSkew(began, now)
 }
 
 // hasSeenRun reports whether the schedule publishes to a queue of an execution that has existed.
@@ -35,12 +65,12 @@ func (r *record) hasSeenRun() bool {
 }
 
 // checkNotExpired returns EXECUTION_CLOSED if a tick would open an execution whose summary has expired.
-func (r *Runner) checkNotExpired(ctx context.Context, rec *record) error {
+func checkNotExpired(ctx context.Context, p Publisher, rec *record) error {
 	if !rec.hasSeenRun() {
 		return nil
 	}
 	id := scope.ExecutionOf(rec.Queue)
-	status, err := r.publisher.Status(ctx, id)
+	status, err := p.Status(ctx, id)
 	if err == nil && status.State == "" {
 		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has ended and its summary has expired, so the tick was not published: remove the schedule", id)
 	}

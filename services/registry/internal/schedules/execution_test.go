@@ -23,6 +23,9 @@ func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.Execu
 	if id == "run" {
 		status.State = f.runState
 	}
+	if application, isTaken := f.taken[id]; isTaken {
+		status.State, status.Application = protocol.ExecutionCancelled, application
+	}
 	if slices.Contains(f.started, id+"/last") {
 		status.State, status.Finished = protocol.ExecutionRunning, f.finished
 	}
@@ -31,10 +34,13 @@ func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.Execu
 
 func (f *fakeRouter) Start(ctx context.Context, t Tick) error {
 	q := startRequest(t)
-	run := t.Spec.ExecutionID(t.Time) + "/" + q.Final.Route
+	run := t.executionID() + "/" + q.Final.Route
 	return f.send(ctx, func() error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
+		if _, isTaken := f.taken[t.executionID()]; isTaken {
+			return protocol.Errorf(protocol.CodeConflict, "taken")
+		}
 		if f.refusal == nil && !slices.Contains(f.started, run) {
 			f.started, f.ticks = append(f.started, run), append(f.ticks, q.Input[0].Headers[wire.HeaderScheduleTick])
 		}

@@ -71,7 +71,7 @@ func (p ShardPublisher) Status(ctx context.Context, execution string) (protocol.
 
 // Start implements Publisher. All its errors have a code.
 func (p ShardPublisher) Start(ctx context.Context, t Tick) error {
-	id, q := t.Spec.ExecutionID(t.Time), startRequest(t)
+	id, q := t.executionID(), startRequest(t)
 	_, err := admin.StartExecution(mesh.WithUser(ctx, t.User), p.Conn, id, q)
 	// A schedule outlasts the operator who added it. The user of a declared one may be restricted, so its refusal is final.
 	if protocol.CodeOf(err) == protocol.CodeForbidden && scope.ApplicationOf(t.Spec.Name) == "" {
@@ -94,6 +94,9 @@ func (p ShardPublisher) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, 
 }
 
 func dedupID(t Tick) string {
+	if t.Trigger != "" {
+		return withHash("schedule/"+t.Spec.Name+"/trigger/"+t.Trigger, t.Salt)
+	}
 	return withHash("schedule/"+t.Spec.Name+"/"+strconv.FormatInt(t.Time.Unix(), 10), t.Salt)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -52,7 +53,7 @@ type Publisher interface {
 	// ShardInfo returns the number of shards and the routers' current time.
 	ShardInfo(ctx context.Context) (clientwire.ShardInfo, error)
 	// Publish sends a tick once and returns its message id. The routers must deduplicate it by schedule
-	// name, time and salt, and must refuse it from clientwire.PublishTTL after the time in info. It
+	// name, salt, and time or trigger, and must refuse it from clientwire.PublishTTL after the time in info. It
 	// returns errPending if the schedule's unique key is held.
 	Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error)
 	// Status returns the status of an execution, which is zero if the execution is unknown.
@@ -67,20 +68,44 @@ type Tick struct {
 	Time time.Time
 	// User is the authenticated user that added the schedule, or empty.
 	User string
-	// Salt makes the deduplication id unpredictable.
-	Salt string
+	// Salt makes the deduplication id unpredictable, and with IsSalted also the id of the execution.
+	Salt     string
+	IsSalted bool
+	// Trigger is the id of the trigger that has requested the run, or empty for a regular tick.
+	Trigger string
+}
+
+// tick returns the regular tick of r at a time.
+func (r *record) tick(at time.Time) Tick {
+	return Tick{Spec: &r.ScheduleSpec, Time: at, User: r.User, Salt: r.Salt, IsSalted: !r.SaltedFrom.IsZero() && !at.Before(r.SaltedFrom)}
+}
+
+// send publishes a tick's message and returns its id, or starts its execution.
+func send(ctx context.Context, p Publisher, info clientwire.ShardInfo, t Tick) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	if t.Spec.Start != "" {
+		return "", p.Start(ctx, t)
+	}
+	return p.Publish(ctx, info, t)
 }
 
 // headers returns the headers that the handler of the tick's message receives.
 func (t Tick) headers() map[string]string {
 	headers := map[string]string{wire.HeaderScheduleName: t.Spec.Name, wire.HeaderScheduleTick: t.Time.UTC().Format(time.RFC3339)}
 	maps.Copy(headers, t.Spec.Headers)
+	if t.Trigger != "" {
+		headers[wire.HeaderScheduleTrigger] = t.Trigger
+	}
 	return headers
 }
 
 // Runner publishes the ticks of all schedules, with one goroutine for each schedule. Any number of
 // registries may run one.
 type Runner struct {
+	// Gate holds the mesh's format level. Set it before Run.
+	Gate *format.Gate
+
 	bucket    Bucket
 	publisher Publisher
 	log       *slog.Logger
@@ -217,6 +242,9 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	if rec.hasExpired(now) {
 		return 0, discard(reading, r.bucket, rec)
 	}
+	if rec.Paused {
+		return maxSleep, nil
+	}
 	c, err := rec.calendar()
 	if err != nil {
 		// The record stays unchanged, because a registry with newer zone data can still run the schedule.
@@ -244,10 +272,7 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	defer cancel()
 	info, err := r.publisher.ShardInfo(querying)
 	if err == nil {
-		err = r.checkNotExpired(querying, rec)
-	}
-	if err == nil && rec.Start != "" && rec.SkipIfPending {
-		err = r.checkLastRun(querying, rec)
+		err = checkRunnable(querying, r.publisher, rec)
 	}
 	if claimErr := r.claim(ctx, rec, first, tick); claimErr != nil {
 		return claimErr
@@ -261,16 +286,12 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	if err != nil {
 		return r.recordFailure(ctx, rec, tick, err)
 	}
-	publishing, cancel := context.WithTimeout(ctx, operationTimeout)
-	defer cancel()
-	var id string
-	if t := (Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User, Salt: rec.Salt}); rec.Start != "" {
-		err = r.publisher.Start(publishing, t)
-	} else {
-		id, err = r.publisher.Publish(publishing, info, t)
-	}
+	id, err := send(ctx, r.publisher, info, rec.tick(tick))
 	if errors.Is(err, errPending) {
 		return r.recordSkip(ctx, rec.Name, tick)
+	}
+	if err = r.checkTaken(ctx, rec.tick(tick), err); errors.Is(err, errTaken) {
+		return r.saltIDs(ctx, rec, tick)
 	}
 	if err != nil {
 		return r.recordFailure(ctx, rec, tick, err)

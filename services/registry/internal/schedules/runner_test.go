@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -102,6 +103,8 @@ type fakeRouter struct {
 	subjects []string
 	started  []string // the executions, each with its final stage
 	finished bool     // the result of Status for every execution
+	// taken maps the ids of executions that no tick has started to their applications.
+	taken map[string]string
 	// runState is the state of the execution "run", to which put's schedule publishes. A publish opens it.
 	runState protocol.ExecutionState
 	// intercept, if set, handles the next publish. It calls store to pass the publish on.
@@ -153,6 +156,7 @@ type fixture struct {
 	bucket *fakeBucket
 	router *fakeRouter
 	store  *Store
+	gate   *format.Gate
 }
 
 func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
@@ -161,7 +165,9 @@ func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 		bucket := &fakeBucket{entries: map[string]fakeEntry{}}
 		checkJob := func(context.Context, string, []byte) error { return nil }
 		router := &fakeRouter{seen: map[string]time.Time{}, runState: protocol.ExecutionOpen}
-		test(t, &fixture{t, bucket, router, &Store{Bucket: bucket, CheckJob: checkJob, Status: router.Status}})
+		gate := format.NewGate(format.Current())
+		gate.Set(format.Newest)
+		test(t, &fixture{t, bucket, router, &Store{Bucket: bucket, CheckJob: checkJob, Status: router.Status}, gate})
 	})
 }
 
@@ -169,6 +175,7 @@ func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 func (f *fixture) startRunner() (r *Runner, stop func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	r = NewRunner(f.bucket, f.router, slog.New(slog.DiscardHandler))
+	r.Gate = f.gate
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })
 	stop = func() { cancel(); running.Wait() }

@@ -67,12 +67,15 @@ type record struct {
 	LossAt    time.Time `json:"loss_at,omitzero"`
 	// HasSeenRun means that the execution of the schedule's queue has existed. No tick may open it a second time.
 	HasSeenRun bool `json:"has_seen_run,omitempty"`
-	// Versions, Earlier and EndedAt belong to a declared schedule. Versions is Declaration.Versions.
+	// SaltedFrom is the first tick whose execution id another application has taken, or zero. From that tick on, the ids
+	// are salted.
+	SaltedFrom time.Time `json:"salted_from,omitzero"`
+	// Triggers holds up to wire.MaxScheduleTriggers triggers, in the order of their last attempts.
+	Triggers []trigger `json:"triggers,omitempty"`
+	// Versions and Earlier belong to a declared schedule. Versions is Declaration.Versions.
 	Versions map[string]int64 `json:"versions,omitempty"`
 	// Earlier is the expression before the last change, until a later tick has finished.
 	Earlier *earlierTicks `json:"earlier,omitempty"`
-	// EndedAt is when the application's workers ceased to declare the schedule; see endedRetention.
-	EndedAt time.Time `json:"ended_at,omitzero"`
 	// Removed marks a record that is about to be purged.
 	Removed bool `json:"removed,omitempty"`
 
@@ -84,6 +87,9 @@ func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
 // view returns the schedule as replies show it.
 func (r *record) view() wire.Schedule {
 	s := r.Schedule
+	if s.Paused {
+		return s
+	}
 	now := meshtime.Now()
 	r.followClock(now, 0)
 	c, err := r.calendar()
@@ -129,6 +135,24 @@ func update(ctx context.Context, b Bucket, name string, change func(*record) (bo
 	}
 }
 
+// updateListed is like update for a request. It returns INVALID_NAME or NOT_FOUND unless the schedule is listed.
+func updateListed(ctx context.Context, b Bucket, name string, change func(*record) (bool, error)) (*record, error) {
+	if !isDeclaredName(name) && checkName(name) != nil {
+		return nil, checkName(name)
+	}
+	return update(ctx, b, name, func(r *record) (bool, error) {
+		if !r.isListed() {
+			return false, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", name)
+		}
+		return change(r)
+	})
+}
+
+// loadListed is like load, with the errors of updateListed.
+func loadListed(ctx context.Context, b Bucket, name string) (*record, error) {
+	return updateListed(ctx, b, name, func(*record) (bool, error) { return false, nil })
+}
+
 // Store serves the requests that add, list and remove schedules. It is safe for concurrent use.
 type Store struct {
 	Bucket Bucket
@@ -145,12 +169,19 @@ type Store struct {
 	adding sync.Mutex // keeps concurrent requests to this registry from exceeding wire.MaxSchedules
 }
 
-// Serve adds the schedule endpoints to service.
+// Serve adds the schedule endpoints to service, including those that pause and trigger a schedule.
 func (s *Store) Serve(service *mesh.Service) error {
+	pauses := pauser{bucket: s.Bucket, gate: s.Gate}
+	triggers := triggerer{bucket: s.Bucket, gate: s.Gate, publisher: ShardPublisher{Conn: service.Conn()}}
 	return errors.Join(
 		mesh.Handle(service, wire.OpScheduleAdd, s.add),
 		mesh.Handle(service, wire.OpSchedules, s.list),
+		mesh.Handle(service, wire.OpScheduleList, s.list),
+		mesh.Handle(service, wire.OpScheduleShow, s.show),
 		mesh.Handle(service, wire.OpScheduleRemove, s.remove),
+		mesh.Handle(service, wire.OpSchedulePause, pauses.pause),
+		mesh.Handle(service, wire.OpScheduleResume, pauses.resume),
+		mesh.Handle(service, wire.OpScheduleTrigger, triggers.trigger),
 	)
 }
 
@@ -263,20 +294,24 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	keys, err := s.Bucket.Keys(ctx, allKeys)
-	if err != nil {
+	if err = cmp.Or(q.Applications.Check(), err); err != nil {
 		return page, err
 	}
 	slices.Sort(keys)
 	size := 0
-	for _, key := range slices.DeleteFunc(keys, func(key string) bool { return key <= keyPrefix+q.After }) {
+	for _, key := range keys {
+		name := strings.TrimPrefix(key, keyPrefix)
+		if name <= q.After || !q.Applications.HasSchedule(name) {
+			continue
+		}
 		if page.More = size >= pageBytes; page.More {
 			break
 		}
-		r, err := load(ctx, s.Bucket, strings.TrimPrefix(key, keyPrefix))
+		r, err := load(ctx, s.Bucket, name)
 		if err != nil {
 			return page, err
 		}
-		if !r.isActive() {
+		if !r.isListed() {
 			continue
 		}
 		encoded, err := json.Marshal(r.Schedule)
@@ -289,23 +324,28 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 	return page, nil
 }
 
+func (s *Store) show(ctx context.Context, q wire.ScheduleRequest) (wire.Schedule, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r, err := loadListed(ctx, s.Bucket, q.Name)
+	if err != nil {
+		return wire.Schedule{}, err
+	}
+	return r.view(), nil
+}
+
 func (s *Store) remove(ctx context.Context, q wire.ScheduleRemoveRequest) (protocol.Empty, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	err := checkName(q.Name)
-	if len(q.Name) <= scope.MaxName && validDeclaredName.MatchString(q.Name) {
-		err = s.CheckUndeclared(ctx, q.Name)
-	}
-	if err != nil {
-		return protocol.Empty{}, err
-	}
-	for {
-		r, err := load(ctx, s.Bucket, q.Name)
-		if err != nil {
+	if isDeclaredName(q.Name) {
+		if err := s.CheckUndeclared(ctx, q.Name); err != nil {
 			return protocol.Empty{}, err
 		}
-		if !r.isActive() {
-			return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
+	}
+	for {
+		r, err := loadListed(ctx, s.Bucket, q.Name)
+		if err != nil {
+			return protocol.Empty{}, err
 		}
 		if err := discard(ctx, s.Bucket, r); !errors.Is(err, kvdoc.ErrConflict) {
 			return protocol.Empty{}, err
