@@ -163,6 +163,7 @@ var operationAccess = map[string]string{
 	"edit-dead-letter": "operator",
 	"start-task":       "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
 	"list-schedules": "viewer", "add-schedule": "operator", "remove-schedule": "operator",
+	"show-schedule": "viewer", "pause-schedule": "operator", "resume-schedule": "operator", "trigger-schedule": "operator",
 
 	"remove-job-queue":     "operator",
 	"redrive-dead-letters": "operator", "discard-dead-letters": "operator", "release-delayed": "operator", "cancel-delayed": "operator",

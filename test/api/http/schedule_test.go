@@ -36,3 +36,31 @@ func TestSchedules_AddListAndRemove(t *testing.T) {
 	call(t, m.HTTP, "DELETE", path+"/s", "")
 	wantProblem(t, call(t, m.HTTP, "DELETE", path+"/s", ""), http.StatusNotFound, protocol.CodeNotFound)
 }
+
+func TestSchedules_PauseTriggerAndResume(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	const path = api + "/schedules/s"
+	spec := map[string]any{"name": "s", "cron": "@yearly", "start": "first", "payload": []byte("old"), "skip_if_pending": true}
+	read[wire.ScheduleAddReply](t, send(t, m.HTTP, "POST", api+"/schedules", spec), http.StatusOK)
+	read[wire.SchedulePauseReply](t, call(t, m.HTTP, "POST", path+"/pause", ""), http.StatusOK)
+	spec["payload"] = []byte("new")
+	read[wire.ScheduleAddReply](t, send(t, m.HTTP, "POST", api+"/schedules?replace=true", spec), http.StatusOK)
+
+	first := read[wire.ScheduleTriggerReply](t, call(t, m.HTTP, "POST", path+"/trigger", ""), http.StatusOK)
+	if again := read[wire.ScheduleTriggerReply](t, call(t, m.HTTP, "POST", path+"/trigger?id="+first.ID, ""), http.StatusOK); !again.Duplicate || again.Execution != first.Execution {
+		t.Errorf("got %+v, want a duplicate of %+v", again, first)
+	}
+	wantProblem(t, call(t, m.HTTP, "POST", path+"/trigger", ""), http.StatusConflict, protocol.CodeConflict)
+	wantProblem(t, call(t, m.HTTP, "POST", path+"/trigger?id=a.b", ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	if run := read[protocol.ExecutionStatus](t, call(t, m.HTTP, "GET", api+"/executions/"+first.Execution+"/status", ""), http.StatusOK); run.State != protocol.ExecutionRunning {
+		t.Errorf("got %+v, want a running execution", run)
+	}
+	if s := read[wire.Schedule](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK); !s.Paused || string(s.Payload) != "new" || s.LastTrigger.Execution != first.Execution {
+		t.Errorf("got %+v, want a paused schedule with the new payload and the trigger %+v", s, first)
+	}
+	if got := read[wire.SchedulePauseReply](t, call(t, m.HTTP, "POST", path+"/resume", ""), http.StatusOK); !got.Changed || got.Schedule.NextRun.IsZero() {
+		t.Errorf("got %+v, want a resumed schedule with a next run", got)
+	}
+	wantProblem(t, call(t, m.HTTP, "POST", api+"/schedules/other/pause", ""), http.StatusNotFound, protocol.CodeNotFound)
+}

@@ -81,6 +81,7 @@ func (x *appData) selections() []string {
 	return []string{
 		``, `"all":true`, `"applications":["` + x.application + `"]`, `"execution":"` + x.run + `"`, `"id":"` + x.task + `"`,
 		`"queue":"` + x.stage + `"`, `"queue":"` + x.jobs + `"`, `"queue":"` + x.application + `.mail"`, `"queue":"*/` + x.application + `.parse"`,
+		`"name":"` + x.application + `.clean"`,
 		`"message_id":"` + x.item + `"`, `"message_id":"` + x.delayed + `"`, `"message_ids":["` + x.job + `"]`,
 		`"message_id":"` + x.delayed + `","queue":"/jobs/shop.mail"`, `"topic":"shop.orders"`, `"queue":"shop.orders::observer:x"`,
 	}
@@ -210,7 +211,7 @@ func walkHTTP(t *testing.T, w web, other *appData) {
 		if strings.Contains(pattern, "/tasks/") {
 			id = other.task
 		}
-		path := strings.NewReplacer("{id}", id, "{execution}", other.run, "{queue}", other.application+".mail").Replace(pattern)
+		path := strings.NewReplacer("{id}", id, "{execution}", other.run, "{queue}", other.application+".mail", "{name}", other.application+".clean").Replace(pattern)
 		for method, op := range methods {
 			switch method = strings.ToUpper(method); {
 			case op.PerApplication:

@@ -101,6 +101,11 @@ var examples = map[string]string{
 	"schedule ls":  "waybill schedule ls\nwaybill schedule ls --json",
 	"schedule rm":  "waybill schedule rm nightly",
 
+	"schedule show":    "waybill schedule show shop.clean_up",
+	"schedule pause":   "waybill schedule pause shop.clean_up",
+	"schedule resume":  "waybill schedule resume shop.clean_up",
+	"schedule trigger": "waybill schedule trigger nightly\nwaybill schedule trigger nightly --id incident-42",
+
 	"user add":         "waybill user add ops --role operator\nwaybill user add shop-worker --role worker --application shop\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
 	"user ls":          "waybill user ls",
 	"user limits":      "waybill user limits parser\nwaybill user limits parser workers=5000 connections=5000",
@@ -237,7 +242,10 @@ var details = map[string]string{
 	"mesh reconcile":          "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"relay":                   "Publishes each committed row of the table waybill_outbox and then deletes it. Runs until Ctrl-C, and waits while the database or the mesh is unavailable. Several relays can share a table. A row that the mesh refuses stays in the table with its error, and blocks the later rows of its message group.",
 	"schedule add":            "Repeating the command changes nothing. After an outage, the ticks of the last two minutes are published, or else the latest missed tick. A time of day that daylight saving skips runs at the change, and one that it repeats runs once. Messages have the headers x-schedule-name and x-schedule-tick.",
-	"schedule ls":             "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed, and skipping if --skip-if-pending skipped the last tick. With --json, the output also has the payloads, headers and full errors.",
+	"schedule ls":             "Times are in each schedule's time zone. The state is failing if the last attempt to publish failed, and skipping if --skip-if-pending skipped the last tick. A paused schedule is undeclared if its application's workers no longer declare it. With --json, the output also has the payloads, headers and full errors.",
+	"schedule pause":          "Neither a deployment nor schedule add --replace undoes the pause. Messages that the schedule has already published are still delivered.",
+	"schedule resume":         "The ticks of the pause are not published, and do not count as missed.",
+	"schedule trigger":        "Works during a pause, and does not move the regular ticks. With --skip-if-pending, it fails with CONFLICT while the previous run is pending. After a timeout, repeat the command with --id and the id that the error names.",
 	"task cancel":             "Messages that the task has already redriven or discarded are not restored.",
 	"task ls":                 "A task is a bulk redrive or discard that runs in the mesh. The list has all running and paused tasks, and the last 100 that ended.",
 	"task resume":             "Only messages that fail after the resume count toward the next automatic pause.",

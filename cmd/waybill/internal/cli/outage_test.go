@@ -59,6 +59,7 @@ var outageQueries = map[string]string{
 	"queue show run/parse":       "",
 	"queue stages":               "registry",
 	"schedule ls":                "registry",
+	"schedule show yearly":       "registry",
 	"task ls":                    "dlq",
 	"task show {task}":           "dlq",
 	"user ls":                    "registry",
@@ -92,6 +93,7 @@ var outageQueries = map[string]string{
 	"/queues/peek?queue=mail":        "router",
 	"/ready":                         "",
 	"/schedules":                     "registry",
+	"/schedules/{schedule}":          "registry",
 	"/stats":                         "",
 	"/subscriptions":                 "registry",
 	"/system/reconcile":              "",
@@ -107,7 +109,7 @@ var outageQueries = map[string]string{
 var notQueries = regexp.MustCompile(`^(up|init|nats|demo|pub .*|work|observe|call|relay|backup|restore|` +
 	`config (check|diff|apply|rollback|schema)|user (limits|permissions)|mesh (diagnose|upgrade finalize)|cluster verify|` +
 	`broker (drain|retire|capabilities)|observer match|execution (start|result|skip|signal|rerun|close)|` +
-	`.* (add|cancel|define|discard|edit|expire|pause|prune|purge|redrive|release|remove|resume|rm|rotate|wait))$`)
+	`.* (add|cancel|define|discard|edit|expire|pause|prune|purge|redrive|release|remove|resume|rm|rotate|trigger|wait))$`)
 
 var (
 	// waitingQueries matches the queries that wait for seconds for a missing service. Only the integration test runs them.
@@ -181,7 +183,7 @@ func startOutageMesh(t *testing.T, queries []string) *outageMesh {
 	id := m.awaitField("dlq ls", "message_id")
 	task := m.awaitField("dlq redrive --error none --detach", "id")
 	m.mustRun("task show --follow " + task)
-	m.names = strings.NewReplacer("{observer}", m.awaitField("observer ls", "queue"), "{id}", id, "{handle}", handle, "{task}", task, "{execution}", "run", "{queue}", "mail", "{name}", "hook")
+	m.names = strings.NewReplacer("{observer}", m.awaitField("observer ls", "queue"), "{id}", id, "{handle}", handle, "{task}", task, "{execution}", "run", "{queue}", "mail", "{name}", "hook", "{schedule}", "yearly")
 	m.complete = m.queryAll(true)
 	for query, r := range m.complete {
 		if r.code != ExitOK {

@@ -121,11 +121,12 @@ func (p *page) requestSubjects(t *testing.T) {
 	}
 	p.heading(2, "Operators of applications")
 	p.text("An operator with `--application` has the access of a worker with these applications, and the requests that are marked *Own* below. " +
-		"Everything else is `FORBIDDEN`, including message histories, workers, schedules, webhooks, metrics and the audit log.")
+		"Everything else is `FORBIDDEN`, including message histories, workers, webhooks, metrics and the audit log.")
 	p.table([][]string{
 		{"Executions", "Those of its applications"},
 		{"Queue listings and dead letters", "Those of its stages, named queues and consumer groups. `--all` selects only these"},
 		{"Pausing, resuming, purging, showing options, and ready, running or delayed messages", "One of its queues, which the request must name"},
+		{"Listing, showing, pausing, resuming and triggering schedules", "Those that its applications declare"},
 		{"Tasks", "Those that are limited to its applications. An application can have 8 active tasks"},
 	}, "Subject", "Scope")
 	p.heading(2, "Requests to the mesh")

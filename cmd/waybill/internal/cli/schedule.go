@@ -17,9 +17,13 @@ import (
 )
 
 type scheduleCmd struct {
-	Add scheduleAddCmd `cmd:"" help:"Publish a message at each tick of a cron expression."`
-	Ls  scheduleLsCmd  `cmd:"" help:"List schedules with their next run, last run and last error."`
-	Rm  scheduleRmCmd  `cmd:"" help:"Remove a schedule, keeping the messages that it has published."`
+	Add     scheduleAddCmd     `cmd:"" help:"Publish a message at each tick of a cron expression."`
+	Ls      scheduleLsCmd      `cmd:"" help:"List schedules with their state, next run and last run."`
+	Show    scheduleShowCmd    `cmd:"" help:"Show a schedule with its state, headers and payload."`
+	Pause   schedulePauseCmd   `cmd:"" help:"Stop a schedule's ticks until it is resumed."`
+	Resume  scheduleResumeCmd  `cmd:"" help:"Continue a paused schedule with its next tick."`
+	Trigger scheduleTriggerCmd `cmd:"" help:"Publish a schedule's message, or start its execution, now."`
+	Rm      scheduleRmCmd      `cmd:"" help:"Remove a schedule, keeping its published messages."`
 }
 
 type scheduleAddCmd struct {
@@ -69,7 +73,7 @@ func (c *scheduleAddCmd) Run(a *app) error {
 		if reply.Changed {
 			state = "publishes to " + scheduleDestination(s)
 		}
-		a.printf("schedule %s %s; next run at %s", s.Name, state, formatTick(s, s.NextRun))
+		a.printf("schedule %s %s; %s", s.Name, state, describeNextRun(s))
 	})
 }
 
@@ -93,18 +97,13 @@ type scheduleLsCmd struct{ watchFlags }
 func (c *scheduleLsCmd) Run(a *app) error { return c.watchFlags.run(a, listSchedules) }
 
 func listSchedules(a *app) error {
-	schedules, err := request(a, admin.AllSchedules, wire.SchedulesRequest{})
+	schedules, err := visibleSchedules(a)
 	if err != nil {
 		return err
 	}
 	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "SKIPPED", "DECLARED BY", "LAST ERROR")
 	for i := range schedules {
-		s, state, lastError := &schedules[i], "ok", "-"
-		if s.Failing {
-			state = "failing"
-		} else if s.LastSkipped.After(s.LastRun) {
-			state = "skipping"
-		}
+		s, lastError := &schedules[i], "-"
 		if s.LastError != "" {
 			lastError = ago(s.LastErrorAt) + ": " + abbreviate(s.LastError, 100)
 		}
@@ -112,14 +111,29 @@ func listSchedules(a *app) error {
 		if s.Application != "" {
 			declaredBy = abbreviate(s.Actor, 40)
 		}
-		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), state, formatTick(s, s.NextRun), formatTick(s, s.LastRun), s.Skipped, declaredBy, lastError)
+		g.row(s.Name, s.Cron, s.TimeZone, scheduleDestination(s), scheduleState(s), formatTick(s, s.NextRun), formatTick(s, s.LastRun), s.Skipped, declaredBy, lastError)
 	}
 	return a.showGrid(wire.SchedulesPage{Schedules: schedules}, g, "no schedules")
 }
 
-type scheduleRmCmd struct {
+// visibleSchedules returns the schedules that the user may see. Every release serves the first request, but NATS denies
+// it to an application's operator. That denial must not abort the command.
+func visibleSchedules(a *app) ([]wire.Schedule, error) {
+	first := *a
+	first.ctx, first.abort = context.WithCancelCause(a.ctx)
+	defer first.abort(nil)
+	schedules, err := request(&first, admin.AllSchedules, wire.SchedulesRequest{})
+	if first.denial() != nil {
+		return request(a, admin.OwnSchedules, wire.SchedulesRequest{})
+	}
+	return schedules, err
+}
+
+type scheduleArg struct {
 	Name string `arg:"" help:"Name of the schedule."`
 }
+
+type scheduleRmCmd struct{ scheduleArg }
 
 func (c *scheduleRmCmd) Run(a *app) error {
 	reply, err := call(a, wire.OpScheduleRemove, wire.ScheduleRemoveRequest{Name: c.Name, Actor: actorName()})
@@ -127,6 +141,32 @@ func (c *scheduleRmCmd) Run(a *app) error {
 		return err
 	}
 	return a.show(reply, func() { a.printf("removed schedule %s", c.Name) })
+}
+
+func scheduleState(s *wire.Schedule) string {
+	switch {
+	case !s.EndedAt.IsZero():
+		return "paused, undeclared"
+	case s.Paused:
+		return "paused"
+	case s.Failing:
+		return "failing"
+	case s.LastSkipped.After(s.LastRun):
+		return "skipping"
+	default:
+		return "ok"
+	}
+}
+
+func describeNextRun(s *wire.Schedule) string {
+	switch {
+	case s.Paused:
+		return "it has no ticks until `waybill schedule resume " + s.Name + "`"
+	case !s.EndedAt.IsZero():
+		return "it has ended, because no worker declares it"
+	default:
+		return "next run at " + formatTick(s, s.NextRun)
+	}
 }
 
 func scheduleDestination(s *wire.Schedule) string {
