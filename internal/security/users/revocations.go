@@ -49,22 +49,23 @@ type Grant struct {
 
 	from    *Revocations
 	id      string
+	session Session
 	expires time.Time
 	changed <-chan struct{} // from before the last lookup
 }
 
-// Authenticate is like Store.Authenticate.
-func (r *Revocations) Authenticate(ctx context.Context, id string) (*Grant, error) {
+// Authenticate is like Store.Authenticate, and also returns ErrLoggedOut if the session has ended.
+func (r *Revocations) Authenticate(ctx context.Context, id string, session Session) (*Grant, error) {
 	changed := r.nextChange()
-	user, credential, err := r.store.Authenticate(ctx, id)
+	user, credential, err := r.store.authenticate(ctx, id, session)
 	if err != nil {
 		return nil, err
 	}
-	return &Grant{User: user, from: r, id: id, expires: credential.Expires, changed: changed}, nil
+	return &Grant{User: user, from: r, id: id, session: session, expires: credential.Expires, changed: changed}, nil
 }
 
-// AwaitEnd returns ErrRevoked or ErrExpired once the credential is no longer valid, or nil when ctx ends. While the store
-// fails, the credential stays valid until its last known expiry, like that of a NATS connection.
+// AwaitEnd returns ErrRevoked, ErrExpired or ErrLoggedOut once the grant is no longer valid, or nil when ctx ends. While
+// the store fails, the credential stays valid until its last known expiry, like that of a NATS connection.
 func (g *Grant) AwaitEnd(ctx context.Context) error {
 	changed, expires := g.changed, g.expires
 	var retry <-chan time.Time
@@ -83,13 +84,13 @@ func (g *Grant) AwaitEnd(ctx context.Context) error {
 		}
 		changed, retry = g.from.nextChange(), nil
 		reading, cancel := context.WithTimeout(ctx, cacheReadTimeout)
-		_, credential, err := g.from.store.Authenticate(reading, g.id)
+		_, credential, err := g.from.store.authenticate(reading, g.id, g.session)
 		cancel()
 		switch {
 		case err == nil:
 			expires = credential.Expires
-		case errors.Is(err, ErrExpired):
-			return ErrExpired
+		case errors.Is(err, ErrExpired), errors.Is(err, ErrLoggedOut):
+			return err
 		case errors.Is(err, ErrRevoked), errors.Is(err, ErrUnknown):
 			return ErrRevoked
 		default:

@@ -67,6 +67,9 @@ func HashToken(token string) string {
 type record struct {
 	kvdoc.Header
 	wire.User
+
+	// Logouts needs no format level, because older builds preserve a top-level field.
+	Logouts logouts `json:"logouts,omitzero"`
 }
 
 func newRecord(q *wire.UserAddRequest) *record {
@@ -157,6 +160,11 @@ func (s *Store) List(ctx context.Context) ([]wire.User, error) {
 // must have verified that the client holds the secret. It returns ErrUnknown, ErrRevoked or
 // ErrExpired if the credential is not valid, and ErrIsolated on a node that is cut off from its cluster.
 func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.Credential, error) {
+	return s.authenticate(ctx, id, Session{})
+}
+
+// authenticate is like Authenticate, but returns ErrLoggedOut if the session has ended.
+func (s *Store) authenticate(ctx context.Context, id string, session Session) (*wire.User, wire.Credential, error) {
 	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
 		return nil, wire.Credential{}, ErrUnknown
 	}
@@ -173,7 +181,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.C
 	if err != nil {
 		return nil, wire.Credential{}, unavailable(err)
 	}
-	u, err := s.Get(ctx, string(entry.Value()))
+	u, _, err := s.read(ctx, string(entry.Value()))
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		err = ErrRevoked
 	}
@@ -186,8 +194,10 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.C
 		return nil, wire.Credential{}, ErrRevoked
 	case hasExpired(u.Credentials[i], meshtime.Now()):
 		return nil, wire.Credential{}, ErrExpired
+	case u.Logouts.covers(session):
+		return nil, wire.Credential{}, ErrLoggedOut
 	}
-	return u, u.Credentials[i], nil
+	return &u.User, u.Credentials[i], nil
 }
 
 // Add creates a user. It returns CONFLICT if the name is in use, the credential has been used before, or

@@ -12,12 +12,13 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // A session has two halves: an HttpOnly cookie with the user's encrypted token, and the encryption key,
-// which the page stores and sends in KeyHeader. Neither half is a credential alone, and gateways store
-// nothing. See docs/design/security.md#console-sessions.
+// which the page stores and sends in KeyHeader. Neither half is a credential alone. The mesh stores
+// only the logouts. See docs/design/security.md#console-sessions.
 const (
 	// KeyHeader is the request header with the key of a session. Other origins can neither read the key
 	// nor set the header, so it is also the CSRF token.
@@ -42,36 +43,45 @@ func StartSession(w http.ResponseWriter, token string) (key string, err error) {
 	return key, nil
 }
 
-// SessionToken returns the bearer token of the request's session, or "" if the request has no KeyHeader.
-// It returns UNAUTHENTICATED if the cookie is missing, was changed or has expired. The caller must
-// verify the token.
-func SessionToken(r *http.Request) (string, error) {
+// ErrSessionEnded is the error for a request whose session is not valid.
+var ErrSessionEnded error = protocol.Errorf(protocol.CodeUnauthenticated, "the console session has ended: log in again")
+
+// ReadSession returns the request's session and its bearer token, or zero values if the request has no KeyHeader.
+// It returns ErrSessionEnded if the cookie is missing, was changed or has expired. The caller must
+// verify the token, and that the session was not logged out.
+func ReadSession(r *http.Request) (session users.Session, token string, _ error) {
 	key := r.Header.Get(KeyHeader)
 	if key == "" {
-		return "", nil
+		return session, "", nil
 	}
-	ended := protocol.Errorf(protocol.CodeUnauthenticated, "the console session has ended: log in again")
 	cookie, err := r.Cookie(cookieName(key))
 	if err != nil {
-		return "", ended
+		return session, "", ErrSessionEnded
 	}
 	sealed, err := base64.RawURLEncoding.DecodeString(cookie.Value)
 	if err != nil {
-		return "", ended
+		return session, "", ErrSessionEnded
 	}
 	aead, err := sessionCipher(key)
 	if err != nil {
-		return "", err
+		return session, "", err
 	}
 	plain, err := aead.Open(nil, nil, sealed, nil)
-	if err != nil || len(plain) <= expirySize || meshtime.Now().Unix() >= int64(binary.BigEndian.Uint64(plain)) {
-		return "", ended
+	if err != nil || len(plain) <= expirySize {
+		return session, "", ErrSessionEnded
 	}
-	return string(plain[expirySize:]), nil
+	// Any holder of a token can seal a cookie. The logout of one with a distant expiry must not end future sessions.
+	now := meshtime.Now()
+	expires := min(int64(binary.BigEndian.Uint64(plain)), now.Add(SessionLifetime).Unix())
+	if now.Unix() >= expires {
+		return session, "", ErrSessionEnded
+	}
+	id := sha256.Sum256([]byte("id " + key))
+	return users.Session{ID: base64.RawURLEncoding.EncodeToString(id[:12]), Expires: time.Unix(expires, 0).UTC()}, string(plain[expirySize:]), nil
 }
 
-// EndSession deletes the cookie of the request's session.
-func EndSession(w http.ResponseWriter, r *http.Request) {
+// DeleteCookie deletes the cookie of the request's session.
+func DeleteCookie(w http.ResponseWriter, r *http.Request) {
 	setCookie(w, r.Header.Get(KeyHeader), "", -1)
 }
 

@@ -32,7 +32,8 @@ func tokenOf(t *testing.T, key, name, value string) (string, error) {
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", http.NoBody)
 	r.Header.Set(KeyHeader, key)
 	r.Header.Set("Cookie", name+"="+value)
-	return SessionToken(r)
+	_, token, err := ReadSession(r)
+	return token, err
 }
 
 func TestSession_CookieIsProtectedAndHidesToken(t *testing.T) {

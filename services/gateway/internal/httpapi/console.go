@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"context"
 	"net/http"
 
 	"github.com/waybill-mq/waybill/internal/security/access"
@@ -39,10 +40,7 @@ func addConsole(mux *http.ServeMux, o Options, g *guard) {
 	s := &sessionAPI{guard: g, version: o.Version, traceURL: o.TraceURL}
 	mux.HandleFunc("GET "+sessionPath, s.show)
 	mux.HandleFunc("POST "+sessionPath, s.login)
-	mux.HandleFunc("DELETE "+sessionPath, func(w http.ResponseWriter, r *http.Request) {
-		console.EndSession(w, r)
-		w.WriteHeader(http.StatusNoContent)
-	})
+	mux.HandleFunc("DELETE "+sessionPath, s.logout)
 }
 
 func (s *sessionAPI) show(w http.ResponseWriter, r *http.Request) {
@@ -75,6 +73,24 @@ func (s *sessionAPI) login(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	writeJSON(w, http.StatusOK, plainJSON, info)
+}
+
+// logout ends the request's session, and succeeds if it has already ended. It deletes the cookie even if it fails.
+func (s *sessionAPI) logout(w http.ResponseWriter, r *http.Request) {
+	console.DeleteCookie(w, r)
+	r = r.Clone(context.WithoutCancel(r.Context())) // the user may close the tab at once
+	r.Header.Del("Authorization")
+	grant, err := s.guard.admit(r)
+	if grant != nil {
+		ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
+		defer cancel()
+		err = grant.LogOut(ctx)
+	}
+	if code := protocol.CodeOf(err); err != nil && code != protocol.CodeUnauthenticated && code != protocol.CodeNotFound {
+		WriteError(w, err)
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
 }
 
 // describeCaller authenticates a request. It returns FORBIDDEN if the user may not read the state of

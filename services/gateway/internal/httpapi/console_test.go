@@ -85,14 +85,31 @@ func TestConsoleLogin_WorksOnEveryGatewayUntilRevoked(t *testing.T) {
 	other.expect("POST /executions/run/close", "", http.StatusForbidden, "requires producer", session...)
 	other.browse("POST "+sessionPath, http.StatusUnauthorized, "", session...) // a session cannot renew itself
 
-	name, _, _ := strings.Cut(session[1], "=")
-	if got := other.browse("DELETE "+sessionPath, http.StatusNoContent, "", session...).Header().Get("Set-Cookie"); !strings.HasPrefix(got, name+"=;") || !strings.Contains(got, "Max-Age=0") {
-		t.Errorf("logout: got Set-Cookie %q, want one that deletes %s", got, name)
-	}
 	if err := store.Remove(t.Context(), "viewer"); err != nil {
 		t.Fatal(err)
 	}
 	other.expect("GET /ready", "", http.StatusUnauthorized, "revoked", session...)
+}
+
+func TestConsoleLogout_EndsSessionOnEveryGateway(t *testing.T) {
+	a, other, _, tokens := securedAPIs(t)
+	session, second := a.logIn(tokens[viewer]), a.logIn(tokens[viewer])
+	name, _, _ := strings.Cut(session[1], "=")
+	for range 2 {
+		if got := a.browse("DELETE "+sessionPath, http.StatusNoContent, "", session...).Header().Get("Set-Cookie"); !strings.HasPrefix(got, name+"=;") || !strings.Contains(got, "Max-Age=0") {
+			t.Errorf("logout: got Set-Cookie %q, want one that deletes %s", got, name)
+		}
+	}
+	for _, gateway := range []*testAPI{a, other} { // other has never seen the session, as after a restart
+		gateway.expect("GET /ready", "", http.StatusUnauthorized, "log in again", session...)
+		gateway.expect("POST /executions/run/close", "", http.StatusUnauthorized, "log in again", session...)
+		gateway.browse("GET "+sessionPath, http.StatusOK, `{"login_required":true}`, session...)
+		gateway.expect("GET /ready", "", http.StatusOK, "", second...)
+		gateway.expect("GET /ready", "", http.StatusOK, "", "Authorization", "Bearer "+tokens[viewer])
+	}
+
+	a.nc.Close()
+	a.browse("DELETE "+sessionPath, http.StatusServiceUnavailable, "UNAVAILABLE", second...)
 }
 
 func TestConsoleSession_RefusesForgedRequests(t *testing.T) {

@@ -113,13 +113,14 @@ func (g *guard) admit(r *http.Request) (*users.Grant, error) {
 	}
 	token := bearerToken(r)
 	if g.users != nil {
+		var session users.Session
 		if token == "" {
 			var err error
-			if token, err = console.SessionToken(r); err != nil {
+			if session, token, err = console.ReadSession(r); err != nil {
 				return nil, err
 			}
 		}
-		return g.authenticate(r.Context(), token)
+		return g.authenticate(r.Context(), token, session)
 	}
 	// Other credentials may be meant for a proxy in front of the gateway.
 	if strings.HasPrefix(token, users.TokenPrefix) {
@@ -129,9 +130,9 @@ func (g *guard) admit(r *http.Request) (*users.Grant, error) {
 	return nil, nil //nolint:nilnil // without authentication there is no user
 }
 
-// authenticate returns the grant of a token. It returns UNAUTHENTICATED if the token is
-// not valid, and UNAVAILABLE if the user records cannot be read.
-func (g *guard) authenticate(ctx context.Context, token string) (*users.Grant, error) {
+// authenticate returns the grant of a token. It returns UNAUTHENTICATED if the token or its
+// session is not valid, and UNAVAILABLE if the user records cannot be read.
+func (g *guard) authenticate(ctx context.Context, token string, session users.Session) (*users.Grant, error) {
 	if token == "" {
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the request has no bearer token: send the header `Authorization: Bearer TOKEN` with the contents of the user's .token file")
 	}
@@ -140,7 +141,7 @@ func (g *guard) authenticate(ctx context.Context, token string) (*users.Grant, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	grant, err := g.users.Authenticate(ctx, users.HashToken(token))
+	grant, err := g.users.Authenticate(ctx, users.HashToken(token), session)
 	switch {
 	case err == nil:
 		return grant, nil
@@ -150,6 +151,8 @@ func (g *guard) authenticate(ctx context.Context, token string) (*users.Grant, e
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the bearer token has expired: an admin can issue a new one with `waybill user rotate`")
 	case errors.Is(err, users.ErrRevoked):
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the bearer token has been revoked: its user was removed or has new credentials")
+	case errors.Is(err, users.ErrLoggedOut):
+		return nil, console.ErrSessionEnded
 	case errors.Is(err, users.ErrIsolated):
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to verify the bearer token because %v: send the request to another node, or start the offline nodes", err)
 	case !errors.Is(ctx.Err(), context.Canceled): // a client that disconnects cannot flood the log

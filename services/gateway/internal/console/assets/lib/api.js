@@ -1,6 +1,7 @@
 // Calls the gateway. URLs are relative, so that a proxy can serve the console under a path prefix.
 
 const keyItem = 'waybill.session-key';
+const logoutErrorItem = 'waybill.logout-error';
 
 /** The caller and the gateway, as last reported by loadSession. */
 export let session = {};
@@ -82,10 +83,17 @@ export async function logIn(token) {
   localStorage.setItem(keyItem, key);
 }
 
-/** Ends the session. Deleting the key makes the cookie useless, even if the gateway is unreachable. */
+/** Ends the session. Deleting the key ends it in this browser, even if the gateway is unreachable. */
 export async function logOut() {
-  const deleted = send('DELETE', 'console/session').catch(() => {});
+  const ended = send('DELETE', 'console/session');
   localStorage.removeItem(keyItem);
   sessionStorage.clear();
-  await deleted;
+  await ended.catch((error) => sessionStorage.setItem(logoutErrorItem, error.message));
+}
+
+/** Returns, once, why the mesh has not confirmed the last logout, or null. */
+export function takeLogoutError() {
+  const message = sessionStorage.getItem(logoutErrorItem);
+  sessionStorage.removeItem(logoutErrorItem);
+  return message;
 }

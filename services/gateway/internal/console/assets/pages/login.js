@@ -1,10 +1,12 @@
-import { APIError, loadSession, logIn, session } from '../lib/api.js';
+import { APIError, loadSession, logIn, session, takeLogoutError } from '../lib/api.js';
 import { h, update } from '../lib/dom.js';
 import { errorNotice, field, notice } from '../lib/ui.js';
 
 /** Returns the login form. It calls done after a successful login. */
 export function loginPage(done) {
-  const problem = h('div.notices');
+  const logoutError = takeLogoutError();
+  const problem = h('div.notices', logoutError && notice('warn', 'The mesh has not confirmed the logout', logoutError,
+    'The session has ended in this browser. A copy of it may work until it expires, or until the token is rotated.'));
   const token = h('input', { type: 'password', name: 'token', required: true, autocomplete: 'current-password', disabled: !isSecureContext });
   const onsubmit = async (event) => {
     event.preventDefault();
