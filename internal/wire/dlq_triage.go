@@ -10,7 +10,8 @@ import (
 // DLQSelector selects dead letters. A dead letter must satisfy every field that is set, so the zero
 // value selects all of them. At most one of Queue, Topic and Execution may be set.
 type DLQSelector struct {
-	// MessageIDs selects the dead letters of these messages, at most 1,000.
+	// MessageIDs selects the dead letters of these messages, at most 1,000. An element of the form ID@QUEUE, with
+	// a full name, selects only the one in that queue, such as one subscriber's copy of a topic's message.
 	MessageIDs []string `json:"message_ids,omitempty"`
 	Queue      string   `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
 	Topic      string   `json:"topic,omitempty"` // all subscribers of the topic
@@ -19,7 +20,8 @@ type DLQSelector struct {
 	Cause string `json:"cause,omitempty"`
 	// Error selects dead letters whose error contains this text, ignoring case.
 	Error string `json:"error,omitempty"`
-	// Search selects dead letters whose payload, or one of whose header values, contains this text.
+	// Search selects dead letters whose payload, or one of whose header values, contains this text. A JSON payload
+	// also matches in its indented form.
 	Search string `json:"search,omitempty"`
 	// Labels selects dead letters that have all of these labels.
 	Labels protocol.Labels `json:"labels,omitempty"`

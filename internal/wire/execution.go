@@ -195,6 +195,8 @@ type ExecutionRecord struct {
 	HasForeign bool `json:"has_foreign,omitempty"`
 	// Removals describes, by route, the messages that operators have removed from a broker that did not identify them.
 	Removals map[string]Removals `json:"removals,omitempty"`
+	// Purge describes the latest purge of the execution's queues, for the cause of a failure.
+	Purge string `json:"purge,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// Final is the final stage of a close, until all other messages have finished. It then becomes a held message.

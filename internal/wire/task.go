@@ -52,12 +52,16 @@ type Task struct {
 	// Refused is the number of dead letters that were not redriven because they are skipped, or pending messages hold
 	// their unique keys. A dry run counts only the former.
 	Refused int64 `json:"refused,omitempty"`
-	// FailedAgain is the number of redriven messages that have become dead letters again. It is
-	// no longer updated after the task has ended.
+	// FailedAgain is the number of redriven messages that are dead letters again. It can still change after the task has
+	// ended, because messages take time to fail, and can be redriven or discarded.
 	FailedAgain int64     `json:"failed_again,omitempty"`
 	Actor       string    `json:"actor,omitempty"`
 	CreatedAt   time.Time `json:"created_at"`
 	UpdatedAt   time.Time `json:"updated_at"`
+	// Snapshot is set in the reply to a dry run, from format level 7 on. See TaskStartRequest.Snapshot.
+	Snapshot string `json:"snapshot,omitempty"`
+	// CountedAt is the time of the dry run whose snapshot limits the task, if any.
+	CountedAt time.Time `json:"counted_at,omitzero"`
 }
 
 // TaskStartRequest starts a task that redrives or discards the dead letters that match a selector
@@ -74,6 +78,9 @@ type TaskStartRequest struct {
 	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
 	// DryRun only counts the messages. The reply is a completed Task without an ID.
 	DryRun bool `json:"dry_run,omitempty"`
+	// Snapshot is the Task.Snapshot of a dry run with the same kind and selector. The task then affects only the dead
+	// letters that the dry run has counted.
+	Snapshot string `json:"snapshot,omitempty"`
 	// Actor identifies the requester in the task and in the history of redriven messages. It is
 	// limited to 100 bytes.
 	Actor string `json:"actor,omitempty"`

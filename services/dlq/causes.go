@@ -56,6 +56,9 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 		reply.Next = next
 		return reply, err
 	}
+	if s.cursor.lastKey != 0 { // the count of a task ends where its batches do
+		s.selector = s.selector.Through(s.cursor.lastFailure)
+	}
 	for {
 		summaries, err := shardhost.Query(ctx, shard, func(d *dlqShard) causeSummaries { return summarizeCauses(s.scopeIndex(d), s.selector, q.Limit) })
 		if err != nil {

@@ -237,7 +237,7 @@ func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 	var letters []*deadLetter
 	for id := range ids {
 		for l := range d.byID.all(id) {
-			if !l.isRemoved() && s.selector.MatchQueue(l.entry.Queue.Name) {
+			if !l.isRemoved() && s.selector.MatchMessage(id, l.entry.Queue.Name) {
 				letters = append(letters, l)
 			}
 		}

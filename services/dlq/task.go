@@ -35,24 +35,25 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if kind == wire.TaskRedrive {
 			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, wire.DefaultMaxFailedPercent)
 		}
-		// The cursor comes first, so that the total is never less than what the task can affect.
-		var counted wire.DLQCausesReply
-		var err error
-		if r.Cursor, err = k.firstCursor(ctx, q.Selector); err == nil {
-			counted, err = k.count(ctx, wire.DLQCausesRequest{Selector: q.Selector, CountSkipped: kind == wire.TaskRedrive})
-		}
+		selected, err := k.snapshotFor(ctx, kind, &q)
 		if err == nil {
 			err = k.s.checkOrder(ctx, kind, q.Selector)
 		}
 		if err != nil {
 			return wire.Task{}, err
 		}
-		r.Task.Total = counted.Total - counted.Skipped
+		r.Cursor, r.Task.Total = selected.Cursor, selected.Total
 		if q.Limit > 0 {
 			r.Task.Total = min(r.Task.Total, q.Limit)
 		}
+		if q.Snapshot != "" {
+			r.Task.CountedAt = selected.At
+		}
 		if q.DryRun {
-			r.Task.Refused = counted.Skipped
+			r.Task.Refused = selected.Skipped
+		}
+		if q.DryRun && k.s.host.Require(snapshotFeature) == nil {
+			r.Task.Snapshot = selected.String()
 		}
 		return k.s.startTask(ctx, &r, q.DryRun)
 	}
@@ -110,7 +111,7 @@ func (k deadLetterTasks) count(ctx context.Context, q wire.DLQCausesRequest) (wi
 func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, limit int) (task.Result, error) {
 	ctx, span := k.s.tracer.StartAdmin(ctx, t.Kind)
 	reply, err := k.s.apply(ctx, wire.DLQApplyRequest{
-		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID), FailedBefore: t.CreatedAt,
+		Action: t.Kind, Selector: t.Selector, After: cursor, Limit: limit, Actor: triage.TaskActor(t.Actor, t.ID), FailedBefore: cmp.Or(t.CountedAt, t.CreatedAt),
 	})
 	if len(reply.UnavailableBrokers) > 0 { // a task waits for the broker and repeats the batch
 		reply, err = wire.DLQApplyReply{}, shardhost.BrokersUnavailableError(reply.UnavailableBrokers)

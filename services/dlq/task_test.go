@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -63,5 +64,30 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	request[wire.Task](t, m, wire.OpTaskResume.Subject, wire.TaskResumeRequest{ID: task.ID, Rate: 1000})
 	if got := awaitTask(t, m, task.ID, isCompleted); got.Done != 10 || got.Unconfirmed != 0 || count(t, m) != 20 {
 		t.Errorf("got %+v and %d remaining dead letters, want 10 discarded and 20 remaining", got, count(t, m))
+	}
+}
+
+func TestTask_WithSnapshotAffectsOnlyCountedDeadLetters(t *testing.T) {
+	for name, op := range map[string]string{"redrive": wire.OpTaskRedrive.Subject, "discard": wire.OpTaskDiscard.Subject} {
+		t.Run(name, func(t *testing.T) {
+			in := startIncident(t, 5)
+			q := wire.TaskStartRequest{All: true, DryRun: true}
+			counted := request[wire.Task](t, in.Mesh, op, q)
+			var later []shardhosttest.TestMessage
+			for i := range 40 { // their failure times are older than the count, as with a slow clock
+				later = append(later, newTestDeadLetter(queueOf(i), time.Duration(i%3)*time.Second))
+			}
+			in.HandOver(later...)
+			for _, invalid := range []wire.TaskStartRequest{{All: true, Snapshot: "x"}, {Selector: wire.DLQSelector{Error: "503"}, Snapshot: counted.Snapshot}} {
+				if _, err := mesh.Request[wire.Task](meshtest.Context(t), in.Conn, op, invalid); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+					t.Errorf("%+v: got %v, want INVALID_ARGS", invalid, err)
+				}
+			}
+			q.DryRun, q.Snapshot = false, counted.Snapshot
+			got := awaitTask(t, in.Mesh, request[wire.Task](t, in.Mesh, op, q).ID, isCompleted)
+			if counted.Total != 5 || got.Total != 5 || got.Done != 5 || count(t, in.Mesh) != 40 {
+				t.Errorf("got %+v and %d remaining dead letters, want 5 of 5, and 40", got, count(t, in.Mesh))
+			}
+		})
 	}
 }

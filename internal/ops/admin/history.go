@@ -45,6 +45,8 @@ type QueueHistory struct {
 	// State is the current state. It shadows the State field of the embedded history.
 	State string           `json:"state"`
 	Entry *wire.EntryState `json:"entry,omitempty"` // set while the message is in a router shard
+	// Skipped reports that the message is a dead letter whose execution has continued without it.
+	Skipped bool `json:"skipped,omitempty"`
 	// Progress, Result and ResultError are those of the message's protocol.MessageStatus, if that is available.
 	Progress    json.RawMessage `json:"progress,omitempty"`
 	Result      []byte          `json:"result,omitempty"`
@@ -234,6 +236,10 @@ func newQueueHistory(ctx context.Context, nc *nats.Conn, id string, t wire.Histo
 		l.State = wire.StateDead
 	default:
 		l.queryShardState(ctx, nc)
+	}
+	if l.State == wire.StateDead && scope.ExecutionOf(t.Queue) != "" {
+		letter, _ := mesh.Call(ctx, nc, wire.OpDLQShow, wire.DLQShowRequest{MessageID: id}) // the history is useful without it
+		l.Skipped = letter.Skipped
 	}
 	if handle := scope.Handle(t.Queue, id); handle != "" && (l.State == wire.StateInFlight || t.FinalState == wire.CountAcknowledged) {
 		s, _ := mesh.Call(ctx, nc, wire.OpMessageStatus, clientwire.MessageStatusRequest{Handle: handle}) // most queues keep no results

@@ -3,6 +3,8 @@ package admin
 import (
 	"cmp"
 	"context"
+	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -24,6 +26,13 @@ func ResolveSelector(s wire.DLQSelector) (wire.DLQSelector, error) {
 		s.Topic, topicErr = scope.Topic(s.Topic)
 	}
 	_, err := triage.Compile(s)
+	s.MessageIDs = slices.Clone(s.MessageIDs)
+	for i, text := range s.MessageIDs {
+		if id, queue, hasQueue := strings.Cut(text, triage.QueueSeparator); hasQueue && err == nil {
+			queue, err = QueueName(queue)
+			s.MessageIDs[i] = id + triage.QueueSeparator + queue
+		}
+	}
 	return s, cmp.Or(queueErr, topicErr, err)
 }
 

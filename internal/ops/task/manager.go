@@ -66,6 +66,7 @@ type entry struct {
 	// has returned. Both are nil until the task first runs.
 	interrupt context.CancelFunc
 	stopped   chan struct{}
+	recount   recountState
 }
 
 // restoredReason is the reason of a task that was running when a backup was taken.
@@ -164,7 +165,8 @@ func (m *Manager) find(id string, applications wire.Applications) (*entry, error
 }
 
 // Get returns a task, or NOT_FOUND.
-func (m *Manager) Get(_ context.Context, q wire.TaskRequest) (wire.Task, error) {
+func (m *Manager) Get(ctx context.Context, q wire.TaskRequest) (wire.Task, error) {
+	m.recount(ctx, func(t *wire.Task) bool { return t.ID == q.ID && q.Applications.Covers(t.Selector.Applications) })
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.stopping.Err() != nil {
@@ -178,7 +180,11 @@ func (m *Manager) Get(_ context.Context, q wire.TaskRequest) (wire.Task, error) 
 }
 
 // List returns a page of tasks, newest first.
-func (m *Manager) List(_ context.Context, q wire.TasksRequest) (wire.TasksPage, error) {
+func (m *Manager) List(ctx context.Context, q wire.TasksRequest) (wire.TasksPage, error) {
+	isListed := func(t *wire.Task) bool {
+		return (q.Before.IsZero() || t.CreatedAt.Before(q.Before)) && q.Applications.Covers(t.Selector.Applications)
+	}
+	m.recount(ctx, isListed)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.stopping.Err() != nil {
@@ -186,7 +192,7 @@ func (m *Manager) List(_ context.Context, q wire.TasksRequest) (wire.TasksPage, 
 	}
 	page, size := wire.TasksPage{Tasks: []wire.Task{}}, 0
 	for _, e := range slices.SortedFunc(maps.Values(m.tasks), func(a, b *entry) int { return b.Task.CreatedAt.Compare(a.Task.CreatedAt) }) {
-		if !q.Before.IsZero() && !e.Task.CreatedAt.Before(q.Before) || !q.Applications.Covers(e.Task.Selector.Applications) {
+		if !isListed(&e.Task) {
 			continue
 		}
 		value, err := json.Marshal(&e.Task)

@@ -366,6 +366,47 @@ func TestFailures_AreToleratedUpToThreshold(t *testing.T) {
 	})
 }
 
+func TestFailures_AreCountedAfterTaskHasStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1000)
+		trial, paused := w.add(wire.Task{Limit: 10, MaxFailedPercent: 20}), w.add(wire.Task{Rate: 1, MaxFailedPercent: 20})
+		ended := w.after(time.Second, trial, wire.TaskCompleted)
+		w.ok(w.m.Pause(t.Context(), paused))
+		w.set(func() { w.failed = 7 })
+		if got := w.after(24*time.Hour, trial, wire.TaskCompleted); got.FailedAgain != 7 || !got.UpdatedAt.Equal(ended.UpdatedAt) {
+			t.Errorf("got %+v, want 7 failures and the time of the end, %v", got, ended.UpdatedAt)
+		}
+		w.set(func() { w.failed = 10 })
+		w.takeOver()
+		if page, _ := w.m.List(t.Context(), wire.TasksRequest{}); page.Tasks[0].FailedAgain != 10 || page.Tasks[1].FailedAgain != 10 {
+			t.Errorf("got %+v, want 10 failures of the paused and of the completed task", page.Tasks)
+		}
+		w.set(func() { w.failed, w.err = 0, protocol.Errorf(protocol.CodeUnavailable, "broker b is down") })
+		if got := w.after(time.Second, trial, wire.TaskCompleted); got.FailedAgain != 10 {
+			t.Errorf("got %d failures during an outage, want the last count of 10", got.FailedAgain)
+		}
+	})
+}
+
+func TestFailures_SlowRecountNeitherBlocksReadsNorRepeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 10)
+		q := w.add(wire.Task{MaxFailedPercent: 20})
+		w.after(0, q, wire.TaskCompleted)
+		w.set(func() { w.failed, w.slowCheck = 3, 10*time.Second })
+		began := time.Now()
+		if w.after(time.Second, q, wire.TaskCompleted); time.Since(began) > 2*time.Second {
+			t.Errorf("the read returned after %v, want at most 2s", time.Since(began))
+		}
+		w.after(10*time.Second, q, wire.TaskCompleted)
+		w.set(func() { w.failed = 4 })
+		soon, later := w.after(3*time.Minute, q, wire.TaskCompleted), w.after(time.Minute, q, wire.TaskCompleted)
+		if soon.FailedAgain != 3 || later.FailedAgain != 4 {
+			t.Errorf("got %d and then %d failures, want 3 until 200 s after the slow count, and then 4", soon.FailedAgain, later.FailedAgain)
+		}
+	})
+}
+
 func TestRetention_KeepsActiveAndRecentTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1000)

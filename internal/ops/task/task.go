@@ -30,7 +30,8 @@ type Kind interface {
 	// returns an error.
 	Step(ctx context.Context, t *wire.Task, cursor string, limit int) (Result, error)
 	// Check returns an error if a Step is likely to fail now. Otherwise it returns the number of the
-	// task's messages that have failed again. It is called periodically, and after every error.
+	// task's messages that have failed again. It is called periodically, after every error, and when a task that
+	// is not running is read.
 	Check(ctx context.Context, t *wire.Task) (failedAgain int64, err error)
 }
 

@@ -1,7 +1,6 @@
 package triage
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"iter"
@@ -33,11 +32,11 @@ const (
 type Selector struct {
 	queue, topic, execution string
 	applications            wire.Applications
-	ids                     map[protocol.MessageID]struct{} // nil selects every message
+	ids                     map[protocol.MessageID][]string // their queues, where "" is any; nil selects every message
 	cause                   CauseID                         // 0 selects every cause
 	since, until            int64                           // Unix nanoseconds
 	errorText               string                          // in lowercase
-	search                  string
+	search                  textSearch
 	labels                  string // in the form of protocol.Labels.String
 	taskActor               string // suffix of the actor of the last redrive
 	filter                  *filter.Filter
@@ -61,7 +60,7 @@ func Compile(q wire.DLQSelector) (*Selector, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the time range is empty: since (%s) must be before until (%s)", q.Since.Format(time.RFC3339), q.Until.Format(time.RFC3339))
 	}
 	s := &Selector{
-		queue: q.Queue, topic: q.Topic, execution: q.Execution, applications: q.Applications, errorText: strings.ToLower(q.Error), search: q.Search, labels: q.Labels.String(),
+		queue: q.Queue, topic: q.Topic, execution: q.Execution, applications: q.Applications, errorText: strings.ToLower(q.Error), search: newTextSearch(q.Search), labels: q.Labels.String(),
 		since: nanoseconds(q.Since), until: math.MaxInt64,
 	}
 	if !q.Until.IsZero() {
@@ -107,17 +106,21 @@ func compileFilter(raw []byte) (*filter.Filter, error) {
 	return f, nil
 }
 
-func parseIDs(texts []string) (map[protocol.MessageID]struct{}, error) {
-	var ids map[protocol.MessageID]struct{}
+// QueueSeparator separates the id from the queue in an element of wire.DLQSelector.MessageIDs.
+const QueueSeparator = "@"
+
+func parseIDs(texts []string) (map[protocol.MessageID][]string, error) {
+	var ids map[protocol.MessageID][]string
 	for _, text := range texts {
-		id, err := uuid.Parse(text)
-		if err != nil {
+		idText, queue, hasQueue := strings.Cut(text, QueueSeparator)
+		id, err := uuid.Parse(idText)
+		if err != nil || hasQueue && queue == "" {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message id %.64q: must be a UUID (see waybill dlq ls)", text)
 		}
 		if ids == nil {
-			ids = map[protocol.MessageID]struct{}{}
+			ids = map[protocol.MessageID][]string{}
 		}
-		ids[id] = struct{}{}
+		ids[id] = append(ids[id], queue)
 	}
 	return ids, nil
 }
@@ -139,7 +142,7 @@ func (s *Selector) MatchesWholeQueues() bool {
 func (s *Selector) NeedsError() bool { return s.errorText != "" }
 
 // NeedsContent reports whether s tests the headers or the payload.
-func (s *Selector) NeedsContent() bool { return s.search+s.labels != "" || !s.filter.MatchesAll() }
+func (s *Selector) NeedsContent() bool { return s.search.text+s.labels != "" || !s.filter.MatchesAll() }
 
 // MessageIDs returns the selected message ids in no particular order, or nil if s selects every
 // message.
@@ -156,6 +159,15 @@ func (s *Selector) Cause() CauseID { return s.cause }
 // TimeRange returns the range of the last failure in Unix nanoseconds. It includes since and
 // excludes until.
 func (s *Selector) TimeRange() (since, until int64) { return s.since, s.until }
+
+// Through returns a copy of s that selects no dead letter whose last failure is after the given Unix nanoseconds.
+func (s *Selector) Through(last int64) *Selector {
+	narrowed := *s
+	if last < s.until {
+		narrowed.until = max(s.since, last+1)
+	}
+	return &narrowed
+}
 
 // MatchQueue reports whether s may select dead letters of the queue with the given full name.
 func (s *Selector) MatchQueue(name string) bool {
@@ -174,6 +186,11 @@ func (s *Selector) MatchQueue(name string) bool {
 	}
 }
 
+// MatchMessage reports whether s may select the dead letter of a message in the queue with the given full name.
+func (s *Selector) MatchMessage(id protocol.MessageID, queue string) bool {
+	return (s.ids == nil || slices.Contains(s.ids[id], "") || slices.Contains(s.ids[id], queue)) && s.MatchQueue(queue)
+}
+
 // MatchError reports whether an error contains the selected text.
 func (s *Selector) MatchError(text string) bool {
 	return s.errorText == "" || strings.Contains(strings.ToLower(text), s.errorText)
@@ -183,8 +200,7 @@ func (s *Selector) MatchError(text string) bool {
 // or payload.
 func (s *Selector) MatchMetadata(l *protocol.DeadLetter) bool {
 	if s.ids != nil {
-		id, err := uuid.Parse(l.MessageID)
-		if _, selected := s.ids[id]; err != nil || !selected {
+		if id, err := uuid.Parse(l.MessageID); err != nil || !s.MatchMessage(id, l.Queue) {
 			return false
 		}
 	}
@@ -199,7 +215,7 @@ func (s *Selector) MatchContent(headers map[string][]string, payload []byte) boo
 	if s.labels != "" && !protocol.IncludesLabels(strings.Join(headers[protocol.HeaderLabels], "&"), s.labels) {
 		return false
 	}
-	if s.search != "" && !bytes.Contains(payload, []byte(s.search)) && !anyValueContains(headers, s.search) {
+	if s.search.text != "" && !s.search.isIn(payload) && !anyValueContains(headers, s.search.text) {
 		return false
 	}
 	if s.filter.MatchesAll() {

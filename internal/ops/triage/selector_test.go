@@ -22,7 +22,7 @@ func TestCompile_RejectsInvalidSelectors(t *testing.T) {
 	now := time.Now()
 	for _, q := range []wire.DLQSelector{
 		{Queue: "/jobs/a", Topic: "t"}, {Topic: "t", Execution: "e"}, {Execution: "a/b"},
-		{MessageIDs: []string{}}, {MessageIDs: []string{"x"}}, {MessageIDs: make([]string, MaxMessageIDs+1)},
+		{MessageIDs: []string{}}, {MessageIDs: []string{"x"}}, {MessageIDs: []string{"01900000-0000-7000-8000-00000000000a@"}}, {MessageIDs: make([]string, MaxMessageIDs+1)},
 		{Cause: "6d10"}, {Cause: "000000000000"}, {Search: strings.Repeat("x", MaxText+1)}, {Search: "\xff"},
 		{Since: now, Until: now}, {Filter: []byte(`null`)}, {Filter: []byte(`{"payload.n":{"$eq":1}}`)},
 	} {
@@ -40,10 +40,12 @@ func TestSelector_MatchesMetadata(t *testing.T) {
 	for want, selectors := range map[bool][]wire.DLQSelector{
 		true: {
 			{}, {MessageIDs: []string{strings.ToUpper(id)}}, {Queue: l.Queue}, {Execution: "run"}, {Error: "http 5"}, {Since: at},
+			{MessageIDs: []string{id + "@t::@g", id + "@" + l.Queue}},
 			{Until: at.Add(1)}, {Until: at.AddDate(5000, 0, 0)}, {Cause: CauseOf(protocol.ReasonFailed, "order 8: HTTP 503", "").String()},
 		},
 		false: {
 			{MessageIDs: []string{id[:35] + "b"}}, {Queue: "/queue/run/p"}, {Execution: "ru"}, {Topic: "run"}, {Error: "429"},
+			{MessageIDs: []string{id + "@t::@g", id[:35] + "b@" + l.Queue}},
 			{Since: at.Add(1)}, {Until: at}, {Cause: CauseOf(protocol.ReasonRejected, l.Error, "").String()},
 		},
 	} {
@@ -65,6 +67,14 @@ func TestSelector_MatchesContent(t *testing.T) {
 		{search: "ORD-1", payload: "\xffORD-17", want: true},
 		{search: "ord-1", payload: "ORD-17"},
 		{search: "second", want: true},
+		{search: `"order": 2001`, payload: `{"order":2001}`, want: true},
+		{search: `  "order": 2001,`, payload: "\ufeff{\"order\"  :2001 ,\"b\":0}", want: true},
+		{search: `der": 9007199254740993`, payload: `{"order":9007199254740993}`, want: true},
+		{search: "{\n  \"a\": [\n    1.0,    \"<x  y>\"\n  ],\n  \"b\": {}\n}", payload: `{"a":[1.0,"<x  y>"],"b":{}}`, want: true},
+		{search: `"order": 2001`, payload: `{"order":2002}`},
+		{search: `"order": 2001`, payload: `{"order":2001`},
+		{search: "a, b", payload: `"a,b"`},
+		{search: `"k": "x y"`, payload: `{"k":"xy"}`},
 		{filter: `{"input.n":{"$gt":1}}`, payload: `{"n":2}`, want: true},
 		{filter: `{"input.n":{"$gt":1}}`, payload: `{"n":2`},
 		{filter: byHeader, payload: "\x00binary", want: true},

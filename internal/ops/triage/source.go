@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -74,7 +75,8 @@ func (s Sources) Search(ctx context.Context, q wire.DLQSearchRequest) (wire.DLQS
 	if err == nil {
 		q.Limit, err = checkLimit(q.Limit, DefaultPage, MaxPage)
 	}
-	if sel := q.Selector; q.Direct && (len(sel.MessageIDs) > 1 || sel.Cause+sel.Error+sel.Search+sel.Task != "" || len(sel.Filter) > 0 || !sel.Since.IsZero() || !sel.Until.IsZero()) {
+	if sel := q.Selector; q.Direct && (len(sel.MessageIDs) > 1 || strings.Contains(cmp.Or(sel.MessageIDs...), QueueSeparator) ||
+		sel.Cause+sel.Error+sel.Search+sel.Task != "" || len(sel.Filter) > 0 || !sel.Since.IsZero() || !sel.Until.IsZero()) {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "a direct search selects only by queue, topic, execution and one message id: omit direct")
 	}
 	if err != nil {

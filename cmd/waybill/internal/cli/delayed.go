@@ -136,7 +136,27 @@ var delayedKind = messageKind{
 	},
 }
 
-type delayedReleaseCmd struct{ target }
+// delayedTarget holds the arguments that select delayed messages.
+type delayedTarget struct {
+	target
+
+	Queue *string `help:"With a message id, select its copy in this queue only. An application's operator must set it." placeholder:"QUEUE"`
+}
+
+func (t *delayedTarget) resolve(a *app) (selection, error) {
+	of, err := t.target.resolve(a)
+	if err != nil || t.Queue == nil {
+		return of, err
+	}
+	if of.MessageID == "" {
+		return of, protocol.Errorf(protocol.CodeInvalidArgs, "--queue needs a message id: to select a whole queue, pass its name as the argument")
+	}
+	queue, err := admin.QueueName(*t.Queue)
+	of.Sources = []admin.Source{{Queue: queue}}
+	return of, err
+}
+
+type delayedReleaseCmd struct{ delayedTarget }
 
 func (c *delayedReleaseCmd) Run(a *app) error {
 	of, err := c.resolve(a)
@@ -147,7 +167,7 @@ func (c *delayedReleaseCmd) Run(a *app) error {
 }
 
 type delayedCancelCmd struct {
-	target
+	delayedTarget
 	confirmFlag
 }
 

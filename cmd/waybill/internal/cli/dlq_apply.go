@@ -78,7 +78,7 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	if action.confirm != nil && !f.DryRun {
 		err := action.confirm.confirm(a, deletion{
 			action: discardQuestion + " that match " + abbreviate(describeSelector(&q.Selector), 200),
-			count:  func(context.Context) (int64, error) { return action.count(a, q) },
+			count:  action.pinningCounter(a, &q),
 			check:  func() error { _, err := action.count(a, q); return err },
 		})
 		if err != nil {
@@ -90,6 +90,7 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	case err != nil:
 		return err
 	case f.DryRun:
+		t.Snapshot = "" // no flag accepts it
 		return a.show(t, func() {
 			a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total))
 			if t.Refused > 0 {
@@ -137,24 +138,28 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 			warnOfNeededSkip(a, selector)
 		}
 	}
+	q := wire.TaskStartRequest{All: of.All, Actor: actorName()}
+	counter := action.pinningCounter(a, &q)
+	if len(of.Sources) == 1 {
+		q.Selector = of.selectors()[0]
+	} else if len(of.Sources) > 1 {
+		counter = of.counter(a, deadLetterKind)
+	}
 	if err == nil && of.MessageID == "" && action.confirm != nil {
-		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.counter(a, deadLetterKind)))
+		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, counter))
 	}
 	if err != nil {
 		return suggestCauseFlag(err, t.What)
 	}
-	q := wire.TaskStartRequest{All: of.All, Actor: actorName()}
-	if len(of.Sources) == 1 {
-		q.Selector = of.selectors()[0]
-	}
 	if action.kind == wire.TaskRedrive {
 		q.MaxFailedPercent = 100
 	}
-	if of.MessageID != "" || len(of.Sources) > 1 || !action.suitsTask(a, q) {
+	isPinned := q.Snapshot != "" // only a task keeps to the count that the user has confirmed
+	if of.MessageID != "" || len(of.Sources) > 1 || !isPinned && !action.suitsTask(a, q) {
 		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	started, err := action.start(a, q)
-	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many tasks are active
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded && !isPinned { // too many tasks are active
 		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	if err != nil {
@@ -174,6 +179,20 @@ func (action *dlqAction) count(a *app, q wire.TaskStartRequest) (int64, error) {
 	q.DryRun = true
 	t, err := action.start(a, q)
 	return t.Total, err
+}
+
+// pinningCounter returns a function that counts the dead letters of q for a confirmation. If it finds any, it limits q to
+// them, because more can fail before the user answers.
+func (action *dlqAction) pinningCounter(a *app, q *wire.TaskStartRequest) func(context.Context) (int64, error) {
+	return func(context.Context) (int64, error) {
+		dryRun := *q
+		dryRun.DryRun = true
+		t, err := action.start(a, dryRun)
+		if t.Total > 0 {
+			q.Snapshot = t.Snapshot
+		}
+		return t.Total, err
+	}
 }
 
 func (action *dlqAction) start(a *app, q wire.TaskStartRequest) (wire.Task, error) {

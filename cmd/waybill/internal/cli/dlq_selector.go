@@ -19,7 +19,7 @@ type dlqSelector struct {
 	Execution string   `help:"Select the dead letters of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 	Cause     string   `help:"Select the dead letters with this cause, as listed by dlq causes." placeholder:"ID"`
 	Error     string   `help:"Select the dead letters whose error contains this text, ignoring case." placeholder:"TEXT"`
-	Search    string   `help:"Select the dead letters whose payload or a header value contains this exact text." placeholder:"TEXT"`
+	Search    string   `help:"Select the dead letters whose payload or a header value contains this text. A JSON payload also matches in its indented form." placeholder:"TEXT"`
 	Label     []string `sep:"none" help:"Select the dead letters that have this label. Repeat it to require several." placeholder:"NAME=VALUE"`
 	Task      string   `help:"Select the dead letters that this task has redriven and that have failed again." placeholder:"ID"`
 	Since     string   `help:"Select the dead letters that last failed within this duration, such as 2h, or at or after this RFC 3339 time." placeholder:"DURATION|TIME"`

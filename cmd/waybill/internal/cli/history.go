@@ -182,6 +182,9 @@ func describeState(l *admin.QueueHistory) string {
 	case wire.StateAwaitingKey:
 		return "waiting for the running message that it replaces"
 	case wire.StateDead:
+		if l.Skipped {
+			return fmt.Sprintf("skipped dead letter (%s), which cannot be redriven: %s", l.Reason, abbreviate(l.Error, 200))
+		}
 		return fmt.Sprintf("dead letter (%s): %s", l.Reason, abbreviate(l.Error, 200))
 	}
 	text := strings.ReplaceAll(l.State, "_", " ")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -12,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
@@ -91,6 +93,9 @@ func (c *queuePurgeCmd) Run(a *app) error {
 	action := "Delete the ready messages"
 	if c.Delayed {
 		action = "Delete the ready and delayed messages"
+	}
+	if id := cmp.Or(s.Execution, scope.ExecutionOf(s.Queue)); id != "" {
+		a.hintf("warning: purged messages become failed items, which can fail execution %s until you run %s", id, a.command("execution skip "+id+" --all"))
 	}
 	of := selection{Sources: []admin.Source{s}}
 	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {

@@ -47,9 +47,9 @@ type deadLettersInput struct {
 }
 
 // Selection selects the messages of a bulk operation. Exactly one field must be set, so that an
-// omitted field cannot select everything by accident.
+// omitted field cannot select everything by accident. Queue may also narrow MessageID.
 type Selection struct {
-	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"Select one message."`
+	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"Select one message. With queue, only its copy in that queue."`
 	Queue     string `json:"queue,omitempty" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
 	Topic     string `json:"topic,omitempty" doc:"Select all subscribers of a topic."`
 	Execution string `json:"execution,omitempty" doc:"Select all queues of an execution."`
@@ -59,7 +59,7 @@ type Selection struct {
 // source checks that exactly one field is set and returns the selected queues.
 func (s *Selection) source() (admin.Source, error) {
 	set := 0
-	for _, isSet := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
+	for _, isSet := range []bool{s.MessageID != "" && s.Queue == "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
 		if isSet {
 			set++
 		}
@@ -103,7 +103,7 @@ func addBulkOperations[R any](s *queueAPI, api huma.API, path string, like wire.
 	for _, route := range routes {
 		addOperation(api, like.Role, huma.Operation{
 			OperationID: route.id, Metadata: metadataOf(like), Method: http.MethodPost, Path: path + route.verb, Tags: tags,
-			Summary: route.summary, Description: "Set exactly one field. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
+			Summary: route.summary, Description: "Set exactly one field, or message_id and queue. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
 		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {
 			source, err := in.Body.source()
 			if err != nil {

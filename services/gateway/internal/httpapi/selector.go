@@ -16,10 +16,10 @@ import (
 type SelectorQuery struct {
 	Source
 
-	MessageIDs []string  `query:"message_ids" doc:"Select these messages: at most 1,000 ids, separated by commas."`
+	MessageIDs []string  `query:"message_ids" doc:"Select these messages: at most 1,000 ids, separated by commas. ID@QUEUE selects the dead letter in one queue only."`
 	Cause      string    `query:"cause" doc:"Select one cause, by its id from /dead-letters/causes."`
 	Error      string    `query:"error" doc:"Select dead letters whose error contains this text, ignoring case."`
-	Search     string    `query:"search" doc:"Select dead letters whose payload or a header value contains this exact text."`
+	Search     string    `query:"search" doc:"Select dead letters whose payload or a header value contains this text. A JSON payload also matches in its indented form."`
 	Labels     []string  `query:"label,explode" maxItems:"8" doc:"Select dead letters that have this label, as NAME=VALUE. Repeat it to require several."`
 	Task       string    `query:"task" doc:"Select dead letters that this task has redriven and that have failed again."`
 	Since      time.Time `query:"since" doc:"Select dead letters that last failed at or after this time."`

@@ -24,6 +24,7 @@ type NewTask struct {
 	Rate             float64      `json:"rate,omitempty" minimum:"0" doc:"Messages per second. 0 is unlimited."`
 	MaxFailedPercent int          `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"Pause a redrive when more than this percentage of its messages, and at least 10, have failed again. 0 selects the default of 20, and 100 never pauses."`
 	DryRun           bool         `json:"dry_run,omitempty" doc:"Only count the messages. The response has total but no id."`
+	Snapshot         string       `json:"snapshot,omitempty" minLength:"1" doc:"The snapshot from a dry run with the same kind and selector. The task then affects only the dead letters that the dry run has counted."`
 }
 
 // TaskSettings is the optional body of a request that resumes a task.
@@ -89,6 +90,7 @@ func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[wire
 		return nil, err
 	}
 	return respond(admin.StartTask(ctx, s.nc, b.Kind, wire.TaskStartRequest{
-		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
+		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun,
+		Snapshot: b.Snapshot, Actor: actorHTTP,
 	}))
 }

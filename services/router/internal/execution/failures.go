@@ -60,6 +60,22 @@ func (t *Table) AddRemovals(queueName string, change wire.Removals) {
 	t.put(r)
 }
 
+// NotePurge stages that actor is about to purge a queue, so that the cause of its execution's failure can name the purge.
+func (t *Table) NotePurge(queueName, actor string, isOfAllQueues bool) {
+	r := t.of(queueName)
+	if r == nil || !r.isTracked() {
+		return
+	}
+	purged := "the queue of stage " + scope.Template(queueName) + " was"
+	if isOfAllQueues {
+		purged = "the execution's queues were"
+	}
+	if text := purged + " purged by " + cmp.Or(actor, "an operator"); text != r.Purge {
+		r.Purge = text
+		t.put(r)
+	}
+}
+
 // auditItems finds the items that storage damage has removed. It must be called when the shard opens.
 func (t *Table) auditItems() {
 	leaving := make(map[*ledger.Queue]int64)

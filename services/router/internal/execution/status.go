@@ -170,8 +170,17 @@ func (rp *reporter) resumableUntil(r *run) int64 {
 // explainFailure sets the Reason and Cause of a failed execution's status.
 func (r *run) explainFailure(s *protocol.ExecutionStatus) {
 	if s.State == protocol.ExecutionFailed {
-		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndFailedItems), cmp.Or(r.Cause, causeOf(s))
+		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndFailedItems), cmp.Or(r.Cause, causeOf(s)+r.purgeNote(s))
 	}
+}
+
+// purgeNote returns the end of a cause that names r's latest purge, or "" if no purge can have caused the failure.
+func (r *run) purgeNote(s *protocol.ExecutionStatus) string {
+	isCancelled := func(f protocol.FailedItem) bool { return f.Kind == protocol.FailureCancelled && !f.Skipped }
+	if r.Purge == "" || !slices.ContainsFunc(s.Failures, isCancelled) && (s.Failed > 0 || !r.Abandoned) {
+		return ""
+	}
+	return "; " + r.Purge
 }
 
 func causeOf(s *protocol.ExecutionStatus) string {

@@ -25,7 +25,7 @@ func (sh *shard) wireControls() {
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker:  control.Peeker{Shard: base, Ledger: sh.ledger, Reader: &sh.reader, Conn: sh.env.Conn},
 		Running: control.Running{Shard: base, Tracker: &sh.tracker, Executions: &sh.executions},
-		Purger:  control.Purger{Shard: base, Discard: sh.tracker.Discard, Outbox: &sh.remote.Outbox, Accounts: &sh.remote.Accounts},
+		Purger:  control.Purger{Shard: base, Discard: sh.tracker.Discard, Note: sh.executions.NotePurge, Outbox: &sh.remote.Outbox, Accounts: &sh.remote.Accounts},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
 			Outbox: &sh.remote.Outbox,

@@ -38,6 +38,8 @@ type Purger struct {
 	Outbox   *outbox.Outbox
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool
+	// Note records the purge of a queue with its execution, if it has one.
+	Note func(queue, actor string, isOfAllQueues bool)
 }
 
 // Purge deletes the ready messages of the selected queues and returns once that is committed. If
@@ -47,6 +49,9 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 	var selected []*queue.Queue
 	err := pg.Exec(ctx, func() {
 		selected = pg.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
+		for _, q := range selected {
+			pg.Note(q.Name, r.Actor, r.Execution != "")
+		}
 	})
 	if err != nil {
 		return wire.QueuePurgeReply{}, err
