@@ -69,7 +69,7 @@ await run(async (page) => {
   await click(page, 'All with this cause', 'link');
   await see(page, '[charge] panic: no card');
 
-  await page.getByLabel('Find a message ID or queue').fill(process.env.HANDLE);
+  await page.getByLabel('Find a message, execution or queue').fill(process.env.HANDLE);
   await page.keyboard.press('Enter');
   await see(page.getByRole('group', { name: 'Result', exact: true }), '"sent"');
   await inspect(page, 'jobs-result');

@@ -1,6 +1,6 @@
 // The frame around every page: navigation, search, theme and keyboard shortcuts.
 
-import { session } from './lib/api.js';
+import { get, session } from './lib/api.js';
 import { openDialog } from './lib/dialog.js';
 import { h, update } from './lib/dom.js';
 import { compact, label } from './lib/format.js';
@@ -36,15 +36,23 @@ export function shell({ links, main, signal, onLogOut }) {
     h('div', { id: 'toasts', role: 'status' }));
 }
 
-/** Returns the form that opens a message by its ID, or lists the queues that match a name. */
+/** Reports whether an execution has this ID. Its queues may have been deleted. */
+async function isExecution(id) {
+  if (!/^[\w-]{1,64}$/.test(id)) return false;
+  const page = await get('/executions', { prefix: id, limit: 1 }).catch(() => ({})); // the list of queues reports an outage
+  return page.executions?.[0]?.execution === id;
+}
+
+/** Returns the form that opens an execution or a message by its ID, or lists the queues that match a name. */
 function findForm() {
-  const input = h('input', { id: 'find', type: 'search', placeholder: 'Message ID or queue', 'aria-label': 'Find a message ID or queue', autocomplete: 'off' });
-  const onsubmit = (event) => {
+  const input = h('input', { id: 'find', type: 'search', placeholder: 'ID or queue', 'aria-label': 'Find a message, execution or queue', autocomplete: 'off' });
+  const onsubmit = async (event) => {
     event.preventDefault();
     const text = input.value.trim();
     input.value = '';
     const id = text.split('.').at(-1); // a handle ends with the message ID
-    if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(id)) navigate(session.applications ? 'dead-letters' : 'messages', {}, id);
+    if (await isExecution(text)) navigate('executions', {}, text);
+    else if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(id)) navigate(session.applications ? 'dead-letters' : 'messages', {}, id);
     else navigate('queues', { q: text });
   };
   return h('form.search', { role: 'search', 'aria-label': 'Mesh', onsubmit }, icon('search'), input);
@@ -74,7 +82,7 @@ function showShortcuts(links) {
     title: 'Keyboard shortcuts',
     content: [
       h('div.shortcuts', facts([
-        ['Search this page', keys('/')], ['Find a message or queue', keys('f')], ['Next or previous row', keys('j', 'k')], ['Show this list', keys('?')],
+        ['Search this page', keys('/')], ['Find an ID or queue', keys('f')], ['Next or previous row', keys('j', 'k')], ['Show this list', keys('?')],
         ...links.map(({ title, key }) => [title, keys('g', key)]),
       ])),
       h('label.checkbox', h('input', { type: 'checkbox', checked: shortcutsAreOn(), onchange: (event) => localStorage.setItem('waybill.shortcuts', event.target.checked) }), 'Enable shortcuts'),

@@ -10,11 +10,11 @@ import { navigate } from '../lib/route.js';
 import { errorNotice, facts, field, notice } from '../lib/ui.js';
 
 /** Returns a selector as [name, value] pairs. */
-export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, label: pair, labels = {}, since, until, filter, applications } = {}) {
+export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, label: pair, labels = {}, task, since, until, filter, applications } = {}) {
   const pairs = [
     ['Messages', ids && (ids.length === 1 ? ids[0] : `${ids.length} selected`)],
     ['Cause', cause && causeName(cause)], ['Queue', queue && queueName(queue)], ['Topic', topic], ['Execution', execution], ['Applications', applications?.join(', ')],
-    ['Error contains', error], ['Payload contains', search], ['Failed since', since], ['Failed before', until],
+    ['Error contains', error], ['Payload contains', search], ['Failed again after task', task], ['Failed since', since], ['Failed before', until],
     ['Labels', pair ?? Object.entries(labels).map((entry) => entry.join('=')).join(', ')],
     ['Filter', filter && (typeof filter === 'string' ? filter : JSON.stringify(filter))],
   ].filter(([, value]) => value);
@@ -43,11 +43,11 @@ async function skipWarning(selector, signal) {
 }
 
 /** Opens the dialog that counts the selected dead letters and then starts a redrive or discard task. */
-export async function startTask(kind, selector) {
+export async function startTask(kind, selector, onStarted) {
   const isRedrive = kind === 'redrive';
   const summary = h('div', { role: 'status' }, notice('neutral', 'Counting the matching dead letters…'));
   const warning = h('div.notices');
-  let matching;
+  let matching, snapshot;
   const describe = () => {
     if (matching === undefined) return;
     const affected = Math.min(matching, Number(limit.value) || Infinity);
@@ -72,7 +72,11 @@ export async function startTask(kind, selector) {
     ],
     confirm: label(kind),
     style: isRedrive ? 'primary' : 'destructive',
-    submit: async (values) => navigate('tasks', {}, (await post('/tasks', taskRequest(kind, selector, numbersOf(values)))).id),
+    submit: async (values) => {
+      const task = await post('/tasks', taskRequest(kind, selector, { ...numbersOf(values), snapshot }));
+      onStarted?.();
+      navigate('tasks', {}, task.id);
+    },
   });
   confirmButton.disabled = true;
   const closed = new AbortController();
@@ -82,8 +86,9 @@ export async function startTask(kind, selector) {
     const excluded = dryRun.refused > 0 && notice('warn', `${plural(dryRun.refused, 'skipped item')} cannot be redriven`, 'The count excludes skipped items.');
     update(warning, isRedrive ? excluded : await skipWarning(selector, closed.signal));
     matching = dryRun.total;
-    // A discard must not delete dead letters that arrive while the dialog is open.
-    if (!isRedrive && !selector.message_ids) selector = { until: dryRun.created_at, ...selector };
+    // The task must not affect dead letters that arrive while the dialog is open. A mesh below format level 7 has no snapshots.
+    snapshot = dryRun.snapshot;
+    if (!snapshot && !selector.message_ids) selector = { until: dryRun.created_at, ...selector };
     describe();
   } catch (error) {
     if (dialog.open) update(summary, errorNotice(error));

@@ -5,13 +5,14 @@ import { causeName, loadCauses } from '../lib/causes.js';
 import { h } from '../lib/dom.js';
 import { abbreviate, bytes, label, localTime, number, plural, queueName, sum } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
-import { live, refresh } from '../lib/live.js';
+import { followCount, live, refresh } from '../lib/live.js';
 import { href, setQuery } from '../lib/route.js';
+import { selectionFor } from '../lib/selection.js';
 import { table } from '../lib/table.js';
 import { action, badge, bar, button, card, emptyState, errorNotice, filterForm, incompleteNotice, messageLink, pageHeader, pager, queueLink, select, time } from '../lib/ui.js';
 import { exportDeadLetters, startTask } from './dead-letter-actions.js';
 
-const selectorFields = ['queue', 'topic', 'execution', 'cause', 'error', 'search', 'label', 'since', 'until', 'filter'];
+const selectorFields = ['queue', 'topic', 'execution', 'cause', 'error', 'search', 'label', 'task', 'since', 'until', 'filter'];
 const pageSize = 25;
 // With more causes than this, selecting one hides the others, so that its messages are in view.
 const maxCausesAboveMessages = 6;
@@ -37,6 +38,7 @@ export function deadLettersPage({ query, signal }) {
     load: () => loadCauses(allCauses, signal),
     render: (reply) => {
       showMessages(reply.total > 0);
+      messages.firstChild?.follow(cause ? reply.causes.find((c) => c.id === cause)?.count ?? 0 : reply.total);
       return [incompleteNotice(reply), causesCard(reply, query, allCauses)];
     },
     renderError: (error, ...details) => {
@@ -64,6 +66,7 @@ function filters(query) {
     .map(([minutes, text]) => [new Date(Date.now() - minutes * 60_000).toISOString(), text]);
   const current = Date.parse(query.since) ? [[query.since, `Since ${localTime(query.since).slice(5, 16)}`]] : [];
   return filterForm(
+    h('input', { type: 'hidden', name: 'cause' }), // other filters have other causes
     h('div.search', icon('search'), h('input', { type: 'search', name: 'search', id: 'search', value: query.search, placeholder: 'Search payloads and headers', 'aria-label': 'Search payloads and headers' })),
     input('error', 'Error contains'),
     !query.topic && !query.execution && input('queue', 'Queue'),
@@ -74,9 +77,9 @@ function filters(query) {
 
 /** Returns a link that removes each selector field that the form has no control for. */
 function chips(selector) {
-  const names = ['topic', 'execution', 'until'].filter((name) => selector[name]);
+  const names = ['topic', 'execution', 'task', 'until'].filter((name) => selector[name]);
   return names.length > 0 && h('div.actions', names.map((name) =>
-    h('a.chip', { href: href('dead-letters', { ...selector, [name]: '' }), title: 'Remove this filter' }, `${label(name)}: ${selector[name]}`, icon('close'))));
+    h('a.chip', { href: href('dead-letters', { ...selector, [name]: '' }), title: 'Remove this filter' }, `${name === 'task' ? 'Failed again after task' : label(name)}: ${selector[name]}`, icon('close'))));
 }
 
 function causesCard({ causes, total, omitted_causes: omitted = 0, unavailable_brokers: unavailable }, query, selector) {
@@ -123,24 +126,25 @@ async function search(selector, after, signal) {
   return page;
 }
 
+/** Returns the list of dead letters. Its method `follow` takes their number, as the causes show it. */
 function messagesCard({ selector, after, signal }) {
-  const checked = new Set(); // message IDs; a topic message with several dead letters has one ID
-  const toggle = (id) => {
-    if (!checked.delete(id)) checked.add(id);
+  const checked = selectionFor(selector);
+  const change = (edit) => () => {
+    edit();
     view.repaint();
   };
-  const chosen = () => (checked.size ? { ...selector, message_ids: [...checked] } : selector);
-  const start = (kind) => () => startTask(kind, chosen());
+  const start = (kind) => () => startTask(kind, checked.narrow(selector), () => checked.clear());
   const render = ({ letters, next }) => {
     const scope = checked.size ? `${checked.size} selected` : Object.keys(selector).length ? 'all matching' : 'all';
     // The other pages are unknown, so the dialog decides for them.
-    const candidates = checked.size ? letters.filter((l) => checked.has(l.message_id)) : !next && !after && letters;
+    const candidates = checked.size ? checked.letters : !next && !after && letters;
     const areAllSkipped = candidates.length > 0 && candidates.every((l) => l.skipped);
     return card({
       title: selector.cause ? 'Messages with this cause' : 'Messages',
       note: selector.cause ? button('Show all causes', () => setQuery({ cause: '', after: '' }), { style: 'quiet', symbol: 'close' }) : 'Oldest first',
       actions: [
-        button(`Export ${scope}`, () => exportDeadLetters(chosen()), { symbol: 'download' }),
+        checked.size > 0 && button('Clear selection', change(() => checked.clear()), { style: 'quiet', 'data-key': 'clear' }),
+        button(`Export ${scope}`, () => exportDeadLetters(checked.narrow(selector)), { symbol: 'download' }),
         action(`Discard ${scope}`, start('discard'), { symbol: 'trash', style: 'danger' }),
         action(`Redrive ${scope}`, start('redrive'), { symbol: 'redrive', style: 'primary', disabled: areAllSkipped }),
       ],
@@ -148,10 +152,10 @@ function messagesCard({ selector, after, signal }) {
     table({
       rows: letters,
       key: (l) => `${l.queue} ${l.message_id}`,
-      selected: (l) => checked.has(l.message_id),
-      empty: emptyState(next ? 'No match so far' : 'No dead letters match', next ? 'The next page continues the search.' : 'They may have been redriven or discarded.', 'search'),
+      selected: (l) => checked.has(l),
+      empty: emptyState(next ? 'No match so far' : `No ${after ? 'further ' : ''}dead letters ${selector.cause ? 'have this cause' : 'match'}`, next ? 'The next page continues the search.' : 'They may have been redriven or discarded.', 'search'),
       columns: [
-        { name: 'Select', style: 'check', cell: (l) => h('input', { type: 'checkbox', 'aria-label': `Select ${l.message_id}`, checked: checked.has(l.message_id), onchange: () => toggle(l.message_id) }) },
+        { name: 'Select', style: 'check', cell: (l) => h('input', { type: 'checkbox', 'aria-label': `Select ${l.message_id}`, checked: checked.has(l), onchange: change(() => checked.toggle(l)) }) },
         { name: 'Message', cell: (l) => [messageLink(l.message_id, href('dead-letters', { queue: l.queue }, l.message_id)), l.edits > 0 && [' ', badge('Edited', 'info')], l.skipped && [' ', badge('Skipped', 'warn')]] },
         { name: 'Error', style: 'main', cell: (l) => h('span.clamp.one', abbreviate(l.error, 300)) },
         { name: 'Queue', cell: (l) => queueLink(l.queue) },
@@ -163,5 +167,6 @@ function messagesCard({ selector, after, signal }) {
     pager(next));
   };
   const view = live(signal, { interval: 0, load: () => search(selector, after, signal), render });
+  view.follow = followCount(view, ({ letters, next }) => ({ rows: letters.length, more: next, isPart: after }));
   return view;
 }

@@ -17,7 +17,7 @@ export const release = async (selection) => `Released ${plural((await post('/del
 /** Asks whether to release the delayed messages of one queue, or of all queues. */
 export const releaseAll = (queue) => openDialog({
   title: `Release all delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
-  content: h('p', 'Retries and scheduled messages become ready immediately. This does not consume an attempt.'),
+  content: h('p', 'Retries and scheduled messages become ready immediately, including those that are delayed before you confirm. This does not consume an attempt.'),
   confirm: 'Release messages',
   submit: () => release(queue ? { queue } : { all: true }),
 });
@@ -44,7 +44,7 @@ function delayedCard(after, signal) {
             name: 'Actions',
             style: 'buttons',
             cell: (m) => [
-              action('Release', () => perform(() => release({ message_id: m.message_id }))),
+              action('Release', () => perform(() => release({ message_id: m.message_id, queue: m.queue }))),
               action('Cancel', () => cancelMessage(m.message_id, m.queue), { style: 'danger' }),
             ],
           },

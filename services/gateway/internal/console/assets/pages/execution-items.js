@@ -79,18 +79,25 @@ export function untakenSignalsCard(e) {
   }));
 }
 
+/** Returns the IDs of the items that can be skipped, or undefined if the status does not identify all failed items. */
+function skippableIDs({ failed, failures }) {
+  const items = failures.filter((item) => !item.skipped);
+  return items.length === failed && items.every((item) => item.message_id) ? items.filter(canSkip).map((item) => item.message_id) : undefined;
+}
+
 /** Opens the dialog that skips one failed item or, without an id, all of them. */
 function skip(e, id) {
+  const ids = id ? [id] : skippableIDs(e);
   openDialog({
     title: id ? 'Skip this item?' : 'Skip all failed items?',
     content: [
-      id ? h('p.mono', id) : h('p', `${e.execution} has ${plural(e.failed, 'failed item')}. Items that fail before you confirm are skipped too.`),
+      id ? h('p.mono', id) : h('p', `${e.execution} has ${plural(e.failed, 'failed item')}.`, !ids && ' Items that fail before you confirm are skipped too.'),
       h('p', 'The execution continues with partial data. A skip is final: the dead letter stays readable, but cannot be redriven.'),
     ],
-    confirm: id ? 'Skip item' : 'Skip all items',
+    confirm: id ? 'Skip item' : `Skip ${ids ? plural(ids.length, 'item') : 'all items'}`,
     style: 'destructive',
     submit: async () => {
-      const status = await post(`/executions/${encodeURIComponent(e.execution)}/skip`, id ? { message_ids: [id] } : { all: true });
+      const status = await post(`/executions/${encodeURIComponent(e.execution)}/skip`, ids ? { message_ids: ids } : { all: true });
       return `${e.execution} has ${plural(status.skipped ?? 0, 'skipped item')}`;
     },
   });

@@ -6,7 +6,7 @@ import { icon } from '../lib/icons.js';
 import { live, refresh } from '../lib/live.js';
 import { payloadCard } from '../lib/payload.js';
 import { href } from '../lib/route.js';
-import { action, button, card, incompleteNotice, notice, pageHeader, queueLink, stateBadge, toneOf } from '../lib/ui.js';
+import { action, badge, button, card, incompleteNotice, notice, pageHeader, queueLink, stateBadge, toneOf } from '../lib/ui.js';
 
 /** Returns a trace's ID, as a link if the gateway has a trace URL. The IDs come from untrusted headers. */
 export function traceLink(trace, span) {
@@ -37,7 +37,7 @@ function render(history) {
   return [
     incompleteNotice(history),
     unchecked.length > 0 && notice('warn', 'The history may be incomplete', `Not searched: ${unchecked.join(', ')}`),
-    history.queues.map((q) => card({ title: queueLink(q.queue), note: stateBadge(q.final_state || q.state), actions: queueActions(history.message_id, q) },
+    history.queues.map((q) => card({ title: queueLink(q.queue), note: q.skipped ? badge('Skipped', 'warn') : stateBadge(q.final_state || q.state), actions: queueActions(history.message_id, q) },
       h('ol.timeline', [published(q), omitted(q), ...(q.events ?? []).map(pastEvent), lastEvent(q)].filter(Boolean).map(entry)))),
     history.queues.map((q) => q.result && payloadCard({ message_id: history.message_id, payload: q.result }, 'Result')),
     history.queues.map((q) => q.result_error && notice('warn', 'The result was not kept', `The message succeeded, but ${q.result_error}.`)),
@@ -93,6 +93,7 @@ function pastEvent(e) {
 /** Returns the entry for the message's final or current state. */
 function lastEvent(q) {
   if (q.final_state) return { tone: toneOf(q.final_state), title: label(q.final_state), at: q.ended_at, details: delivery(q) };
+  if (q.skipped) return { tone: 'warn', title: 'Skipped', details: ['its execution has continued without it, so the dead letter cannot be redriven'] };
   const [title, ...details] = {
     ended: ['Ended', q.dest && `handed over to ${q.dest}; later events are no longer in the logs`],
     dead: ['In the dead-letter queue', 'waiting to be redriven or discarded'],

@@ -1,11 +1,11 @@
 // The messages of one queue, with a tab for each state. The URL's query holds the state and the function.
 
-import { get, post } from '../lib/api.js';
+import { get } from '../lib/api.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
 import { bytes, duration, label } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
-import { live, refresh } from '../lib/live.js';
+import { followCount, live, refresh } from '../lib/live.js';
 import { headersCard, payloadCard, payloadSummary } from '../lib/payload.js';
 import { currentRoute, href, replaceQuery } from '../lib/route.js';
 import { table } from '../lib/table.js';
@@ -27,7 +27,7 @@ const attempt = (name) => ({ name, style: 'number', cell: (m) => m.attempt });
 const age = (m) => h('span.badges.nowrap', h('span', { title: m.recovered && 'It started before the last restart or failover' }, m.recovered && 'over ', duration(m.running_ms ?? 0)),
   m.overdue && badge('Timed out', 'bad'));
 
-// A state with the interval 0 loads only on request, so that its rows stay in place.
+// A state with the interval 0 loads only on request, or if it disagrees with its count, so that its rows stay in place.
 const states = {
   ready: {
     interval: 0,
@@ -56,7 +56,7 @@ const states = {
       { name: 'Last error', style: 'main', cell: (m) => (m.last_failure ? h('span.clamp.one', m.error) : badge('Scheduled')) },
       attempt('Next attempt'),
       { name: 'Due', cell: (m) => time(m.due) },
-      { name: 'Actions', style: 'buttons', cell: (m) => [action('Release', () => perform(() => release({ message_id: m.message_id }))), cancel(m)] },
+      { name: 'Actions', style: 'buttons', cell: (m) => [action('Release', () => perform(() => release({ message_id: m.message_id, queue: m.queue }))), cancel(m)] },
     ],
   },
   dead: {
@@ -71,12 +71,16 @@ const states = {
   },
 };
 
-/** Returns the card with the messages of a queue. It changes tabs and pages in place, so that the page does not scroll. */
+/**
+ * Returns the card with the messages of a queue. It changes tabs and pages in place, so that the page does not scroll.
+ * Its method `follow` takes the queue's latest counts.
+ */
 export function messagesCard(queue, pageSignal) {
   const isJobs = queue.startsWith('/jobs/');
   const tabs = h('div.segments', { role: 'group', 'aria-label': 'State' });
   const actions = h('div.actions');
   const list = h('div');
+  const element = h('section.card.messages');
   let leave;
 
   function show(changes, after) {
@@ -89,11 +93,14 @@ export function messagesCard(queue, pageSignal) {
     update(tabs, Object.keys(states).map((name) => h('button', { type: 'button', 'aria-pressed': String(name === state), onclick: () => show({ state: name }) }, label(name))));
     update(actions, button('Refresh', refresh, { symbol: 'redrive' }),
       state === 'delayed' && !query.function && action('Release all', () => releaseAll(queue), { symbol: 'play' }));
-    list.replaceChildren(live(signal, {
+    const view = live(signal, {
       interval: states[state].interval,
       load: () => get('/messages', { queue, state, function: query.function, after, limit: pageSize, payloads: state === 'ready' }, signal),
       render: (page) => render(page, state, query.function, after),
-    }));
+    });
+    const follow = followCount(view, (page) => ({ rows: page.messages?.length ?? 0, more: page.next, isPart: after || query.function || page.incomplete }));
+    element.follow = (q) => follow(q[state === 'running' ? 'in_flight' : state]);
+    list.replaceChildren(view);
   }
 
   const render = ({ messages, incomplete, next }, state, name, after) => [
@@ -117,5 +124,6 @@ export function messagesCard(queue, pageSignal) {
     oninput: (event) => event.target.value === '' && show({ function: '' }),
   }));
   show({});
-  return h('section.card.messages', h('header', h('h2', 'Messages'), tabs, search, actions), list);
+  update(element, h('header', h('h2', 'Messages'), tabs, search, actions), list);
+  return element;
 }

@@ -11,7 +11,7 @@ import { describeSelector, failureLimitField, numbersOf } from './dead-letter-ac
 
 export const isActive = (task) => task.state === 'running' || task.state === 'paused';
 
-const fractionDone = (task) => (task.total > 0 ? Math.min(task.done / task.total, 1) : Number(task.state === 'completed'));
+const fractionDone = (task) => (task.state === 'completed' ? 1 : Math.min(task.done / task.total || 0, 1));
 
 const progressBar = (task) =>
   bar(fractionDone(task), toneOf(task.state), { role: 'progressbar', 'aria-label': 'Progress', 'aria-valuenow': Math.floor(100 * fractionDone(task)) });
@@ -99,10 +99,18 @@ function taskActions(task) {
   ];
 }
 
+function failureNote(task) {
+  if (!isActive(task)) return 'Counted after their last attempt';
+  return task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%`;
+}
+
 function render(task) {
-  const remaining = Math.max(task.total - task.done - (task.unconfirmed ?? 0), 0);
-  const { message_ids: ids, filter, ...selector } = task.selector ?? {};
-  const matching = href('dead-letters', { ...selector, filter: filter && JSON.stringify(filter) });
+  const unprocessed = Math.max(task.total - task.done - (task.unconfirmed ?? 0), 0);
+  const remaining = task.state === 'completed' ? 0 : unprocessed;
+  const gone = task.state === 'completed' ? unprocessed - (task.refused ?? 0) : 0;
+  const ids = task.selector?.message_ids;
+  // The task's selector also matches dead letters that it has not touched.
+  const failedAgain = task.kind === 'redrive' && href('dead-letters', { task: task.id });
   const estimate = task.state === 'running' && task.rate > 0 && `About ${duration(Math.max((1000 * remaining) / task.rate, 1000))} left`;
   return [
     h('div.notices', task.reason && notice(task.state === 'failed' ? 'bad' : 'warn', `The task is ${task.state}`, label(task.reason))),
@@ -110,14 +118,15 @@ function render(task) {
     tiles([
       { name: doneLabels[task.kind], value: number(task.done), note: `of ${number(task.total)}` },
       { name: 'Remaining', value: number(remaining), note: estimate },
-      task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%` },
+      task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: failureNote(task), url: failedAgain },
+      gone > 0 && { name: 'Already gone', value: number(gone), note: 'Removed or edited since the count' },
       task.refused > 0 && { name: 'Refused', value: count(task.refused, 'warn'), note: 'Skipped, or their unique keys are held' },
       task.unconfirmed > 0 && { name: 'Unconfirmed', value: count(task.unconfirmed, 'warn'), note: 'May have been processed' },
       { name: 'Rate', value: task.rate ? number(task.rate) : 'Unlimited', note: task.rate > 0 && 'messages per second' },
     ].filter(Boolean)),
     h('div.columns',
-      card({ title: 'Selection', actions: h('a', { href: matching }, 'Show dead letters') },
-        facts([...describeSelector(task.selector), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0])]])),
+      card({ title: 'Selection', actions: failedAgain && h('a', { href: failedAgain }, 'Show dead letters') },
+        facts([...describeSelector(task.selector), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0].split('@')[0])]])),
       card({ title: 'Details' }, facts([['Started by', task.actor], ['Started', timestamp(task.created_at)], ['Updated', timestamp(task.updated_at)]]))),
   ];
 }
