@@ -36,7 +36,7 @@ services:
     logging: {driver: none} # the engine would copy the output, such as a backup, to its logs
     volumes: [/tmp]
 
-  # docker compose run --rm -T restore < ~/mesh.tar.zst
+  # docker compose run --rm -T restore --resume < ~/mesh.tar.zst
   restore:
     extends: {file: base.yaml, service: common}
     profiles: [cli]

@@ -25,6 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/bind"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -124,6 +125,7 @@ type Service struct {
 	targets *egress.Policy
 	address string
 	leaving atomic.Bool // set by AnnounceStop
+	pause   pause.State
 
 	stop mesh.Lifecycle
 }
@@ -188,7 +190,8 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	member, err := upgrade.Join(ctx, nc, upgrade.Options{
-		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: format.NewGate(format.Current()), OnUnsupported: s.stop.End, Logger: s.log,
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: format.NewGate(format.Current()), Pause: &s.pause,
+		OnUnsupported: s.stop.End, Logger: s.log,
 	})
 	if err != nil {
 		return err
@@ -227,7 +230,7 @@ func (s *Service) start(ctx context.Context) error {
 	collector.TLS = s.o.TLS
 	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
 
-	s.stop.Go("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain
+	s.stop.Go("webhooks", s.pause.Defer(webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run)) // stops within Options.Drain
 	if err := s.addEndpoints(endpoints, webhooks, monitor); err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -85,7 +86,9 @@ type Service struct {
 	cluster   *cluster.Inspector
 	upgrades  *upgrade.Coordinator
 	conn      *nats.Conn
+	js        jetstream.JetStream
 	gate      *format.Gate
+	pause     pause.State
 
 	stop mesh.Lifecycle
 }
@@ -126,12 +129,15 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	member, err := upgrade.Join(ctx, nc, upgrade.Options{
-		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: s.gate, OnUnsupported: s.stop.End, Logger: s.log,
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: s.gate, Pause: &s.pause, OnUnsupported: s.stop.End, Logger: s.log,
 	})
 	if err != nil {
 		return err
 	}
 	s.stop.Add("format level", member.Stop)
+	if s.pause.IsPaused() {
+		s.log.Warn(wire.PausedWarning)
+	}
 	if err := s.createComponents(ctx, nc); err != nil {
 		return err
 	}
@@ -177,7 +183,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	shards := fanout.New(js)
 	s.declared = declarations.New(shards, s.log)
 	s.config = meshconfig.New(meshconfig.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Gate: s.gate,
+		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Pause: &s.pause, Gate: s.gate,
 		Subscriptions: func(ctx context.Context) ([]wire.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 		OnChange:      s.declared.Notify,
 	})
@@ -187,7 +193,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	})
 	s.declared.Config, s.declared.Workers, s.declared.Gate = s.config, s.workers, s.gate
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked, ObserversOf: s.workers.ObserversOf}
-	s.conn = nc
+	s.conn, s.js = nc, js
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
 	s.schedules = &schedules.Store{
 		Bucket: bucket, Gate: s.gate, CheckJob: s.config.CheckJob,
@@ -223,15 +229,15 @@ func (s *Service) startBackground(ctx context.Context) error {
 		s.workers.Wait()
 		return nil
 	})
-	s.stop.Go("watches", s.config.Watch, s.cluster.Prepare, s.config.RetireReplaced)
+	s.stop.Go("watches", s.config.Watch, s.cluster.Prepare, s.pause.Defer(s.config.RetireReplaced))
 	if !s.o.Offline {
-		s.stop.Go("schedules", s.cron.Run)
-		s.stop.Go("audit log", s.expireAuditLog)
+		s.stop.Go("schedules", s.pause.Defer(s.cron.Run))
+		s.stop.Go("audit log", s.pause.Defer(s.expireAuditLog))
 	}
 	select {
 	case <-read:
 		if !s.o.Offline {
-			s.stop.Go("declarations", s.declared.Run, s.declared.Schedules.Run, s.declared.Dropped.Run)
+			s.stop.Go("declarations", s.pause.Defer(s.declared.Run), s.pause.Defer(s.declared.Schedules.Run), s.pause.Defer(s.declared.Dropped.Run))
 		}
 		return nil
 	case <-ctx.Done():
@@ -253,21 +259,21 @@ func (s *Service) serve(service *mesh.Service) error {
 	_, changedErr := service.Raw("workers-changed", wire.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
 	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
 		listings.Merger{Conn: s.conn}.Serve(service),
-		mesh.Handle(service, wire.OpRegister, s.workers.Register),
+		mesh.Handle(service, wire.OpRegister, pause.Guard(&s.pause, s.workers.Register)),
 		mesh.Handle(service, wire.OpDeregister, s.workers.Deregister),
 		mesh.Handle(service, wire.OpWorkers, s.workers.ListWorkers),
 		mesh.Handle(service, wire.OpSubscription, s.workers.ListSubscriptions),
 		mesh.Handle(service, wire.OpFunctions, s.workers.ListFunctions),
 		mesh.Handle(service, wire.OpPolicy, s.workers.Policy),
 		mesh.Handle(service, wire.OpObservers, s.workers.ListObservers),
-		mesh.Handle(service, wire.OpObserverExpire, s.workers.ExpireObserver),
-		mesh.Handle(service, wire.OpObserverRemove, s.workers.RemoveObserver),
+		mesh.Handle(service, wire.OpObserverExpire, pause.Guard(&s.pause, s.workers.ExpireObserver)),
+		mesh.Handle(service, wire.OpObserverRemove, pause.Guard(&s.pause, s.workers.RemoveObserver)),
 		mesh.Handle(service, wire.OpConfig, s.config.Get),
 		mesh.Handle(service, wire.OpConfigEdit, s.config.Edit),
 		mesh.Handle(service, wire.OpConfigHistory, s.config.History),
-		mesh.Handle(service, wire.OpDefine, s.define),
+		mesh.Handle(service, wire.OpDefine, pause.Guard(&s.pause, s.define)),
 		mesh.Handle(service, wire.OpDefinitions, s.config.ListDefinitions),
-		mesh.Handle(service, wire.OpQueueRemove, s.declared.Remove),
+		mesh.Handle(service, wire.OpQueueRemove, pause.Guard(&s.pause, s.declared.Remove)),
 		mesh.Handle(service, wire.OpQueueOptions, s.declared.Report),
 		mesh.Handle(service, wire.OpForgetOptions, s.workers.ForgetOptions),
 		mesh.Handle(service, wire.OpAuditLog, s.auditLog.List),
@@ -275,12 +281,18 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Handle(service, wire.OpClusterRemove, s.cluster.Remove),
 		mesh.Handle(service, wire.OpUpgradeStatus, s.upgrades.Status),
 		mesh.Handle(service, wire.OpUpgradeFinalize, s.upgrades.Finalize),
+		mesh.Handle(service, wire.OpMeshResume, s.resume),
 		mesh.Handle(service, wire.OpClusterStatus, s.cluster.Status),
 		mesh.Handle(service, wire.OpStats, s.stats),
 		mesh.Handle(service, wire.OpReady, s.ready),
 		backup.Serve(service, s.o.Version),
 		jslog.ServeStorage(service),
 	)
+}
+
+func (s *Service) resume(ctx context.Context, _ wire.MeshResumeRequest) (wire.MeshResumeReply, error) {
+	wasPaused, err := pause.Resume(ctx, s.js)
+	return wire.MeshResumeReply{Changed: wasPaused}, err
 }
 
 // Stop finishes pending requests and disconnects. It waits at most until ctx ends. Repeated calls
@@ -299,7 +311,7 @@ func (s *Service) Err() error { return s.stop.Err() }
 func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 	registered, subscriptions, served := s.workers.Size()
 	failing, failures := s.cron.Stats()
-	return wire.Stats{
+	stats := wire.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{"schedule_failures": failures},
 		Depths:   s.config.Current().DeclaredRoutes(),
@@ -307,14 +319,18 @@ func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 			"workers": float64(registered), "subscriptions": float64(subscriptions), "functions": float64(served),
 			"schedules_failing": float64(failing), "stages_dropped": float64(len(s.declared.Dropped.Held())),
 		},
-	}, nil
+	}
+	if s.pause.IsPaused() {
+		stats.Gauges["restore_paused"] = 1
+	}
+	return stats, nil
 }
 
 // ready reports whether the watch of the worker records is in sync with the bucket. It need not
 // check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (wire.Ready, error) {
 	r := wire.Ready{Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Ready: s.workers.InSync()}
-	r.Warnings = s.declared.Dropped.Describe()
+	r.Warnings = append(s.pause.Warnings(), s.declared.Dropped.Describe()...)
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}

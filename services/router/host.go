@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -46,6 +47,10 @@ type host struct {
 	loads       *ledger.LoadReporter
 	ledger      ledger.Options // common to all shards
 	memoryLimit int64
+
+	// pause is the pause of the shards. It outlasts that of the mesh until the brokers are connected.
+	pause     pause.State
+	resumeErr atomic.Pointer[string] // why they are not connected yet
 
 	// slots has one entry per shard of the mesh. It is nil until the shard count is known. The
 	// first router that ever starts sets that count.
@@ -153,14 +158,6 @@ func (h *host) drain() {
 	}
 }
 
-// unsettled returns the number of deliveries whose result is not committed.
-func (h *host) unsettled() (n int64) {
-	for sh := range h.owned {
-		n += sh.Unsettled()
-	}
-	return n
-}
-
 // routeReply passes a reply, which may be "no responders", to the component that sent the request.
 func (h *host) routeReply(m *nats.Msg) {
 	kind, rest, _ := strings.Cut(m.Subject[len(h.env.Inbox)+1:], ".")
@@ -253,6 +250,6 @@ func (h *host) ready(context.Context, protocol.Empty) (wire.Ready, error) {
 	}
 	return wire.Ready{
 		Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady,
-		Warnings: h.env.Brokers.Current().UnavailableBrokers(), Version: h.version, ShardCoverage: h.env.Leases.Coverage(),
+		Warnings: h.warnings(), Version: h.version, ShardCoverage: h.env.Leases.Coverage(),
 	}, nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -35,6 +36,7 @@ func (o *ownedShard) open(ctx context.Context, index int) error {
 	leases := o.host.env.Leases
 	options.Name, options.Stream, options.Throttle = o.Name(), leases.Stream(o.Name()), leases.Throttle(o.Name())
 	options.SweepTrigger, options.Preload = leases.SweepTrigger(o.Name()), leases.TakePreload(ctx, o.Name())
+	options.PausedUntil = o.host.pause.Until()
 	if err := o.Open(ctx, options); err != nil {
 		o.drain(ctx, &o.publishes, &o.requests)
 		return err
@@ -58,7 +60,7 @@ func (o *ownedShard) serve(index int) error {
 	controls := o.Controls()
 	e := &o.requests
 	e.Raw("sync-worker", wire.OwnerSubject(o.Name(), wire.VerbSyncWorker), o.SyncWorker)
-	shardhost.ServeVerb(e, wire.VerbConfigure, o.Configure)
+	shardhost.ServeVerb(e, wire.VerbConfigure, pause.Guard(&o.host.pause, o.Configure))
 	shardhost.ServeVerb(e, wire.VerbExecution, o.Executions().Handle)
 	shardhost.ServeVerb(e, wire.VerbStoredStart, o.Executions().StoredStart)
 	shardhost.ServeVerb(e, wire.VerbPrune, o.Prune)
@@ -73,7 +75,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)
 	shardhost.ServeVerb(e, wire.VerbAwaitDefinitions, o.AwaitDefinitions)
 	shardhost.ServeVerb(e, wire.VerbAudit, o.Audit)
-	shardhost.ServeVerb(e, wire.VerbAcceptLoss, o.AcceptLoss)
+	shardhost.ServeVerb(e, wire.VerbAcceptLoss, pause.Guard(&o.host.pause, o.AcceptLoss))
 	shardhost.ServeVerb(e, wire.VerbEntry, o.EntryState)
 	shardhost.ServeVerb(e, result.VerbStatus, o.Finder().Status)
 	shardhost.ServeVerb(e, join.VerbResults, o.Joins().Page)

@@ -114,6 +114,7 @@ func TestDecision_UnknownActionRequeuesMessage(t *testing.T) {
 	f.awaitEmpty("r")
 }
 
+// A stopping worker could not report its outcome to the next router.
 func TestStop_WaitsForInFlightDeliveries(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -121,12 +122,15 @@ func TestStop_WaitsForInFlightDeliveries(t *testing.T) {
 	p := f.startWorker(queueOf("r"), nil)
 	f.mustPublish("r")
 	m := p.next()
+	_, token, _ := clientwire.SplitOutcome(m.Reply)
+	p.setReport(&clientwire.InFlightReport{Running: []string{token}})
+	p.record.Subscriptions[0].Draining = true
+	f.announceWorker(p.record)
 	stopped := make(chan error, 1)
 	go func() { stopped <- s.Stop(context.Background()) }()
-	f.await("publishes to be refused", func() bool {
-		_, err := f.nc.Request(clientwire.PublishQueueSubject("e1", "other"), nil, time.Second)
-		return err != nil
-	})
+	for until := time.Now().Add(1500 * time.Millisecond); time.Now().Before(until); <-time.After(10 * time.Millisecond) { // beyond the grace for all handlers
+		f.mustPublish("other")
+	}
 	p.reply(m, protocol.Acknowledged)
 	f.must(<-stopped)
 	f.startRouter("b", nil)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -15,6 +16,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
@@ -33,9 +35,8 @@ import (
 )
 
 const (
-	serviceName       = "router"
-	closeTimeout      = 5 * time.Second
-	drainPollInterval = 5 * time.Millisecond
+	serviceName  = "router"
+	closeTimeout = 5 * time.Second
 )
 
 // Each message id needs random bytes, which a pool makes cheap. The pool must be enabled before any
@@ -83,7 +84,7 @@ type Options struct {
 	// BodyCacheBytes limits the message bodies that are cached in memory. The default is 64 MiB, or
 	// 1/16 of the memory limit if that is less.
 	BodyCacheBytes int64
-	// DrainTimeout is how long Stop waits for the outcomes of in-flight deliveries, unless its
+	// DrainTimeout is how long Drain waits for the outcomes of in-flight deliveries, unless its
 	// context ends first. The default is 10 s.
 	DrainTimeout time.Duration
 	// StallThreshold is how long a queue with ready messages and idle workers must deliver nothing before
@@ -120,8 +121,11 @@ type Service struct {
 	mesh       *mesh.Service
 	host       *host
 	users      *users.Cache
+	member     *upgrade.Member
+	pause      pause.State // of the mesh; see also host.pause
 
 	lifecycle mesh.Lifecycle
+	drained   sync.Once
 }
 
 // New validates o and returns a router. Call Start to run it.
@@ -212,12 +216,13 @@ func LargestPayloads(natsPayload int64) (remote, builtin int) {
 }
 
 // join advertises this router's version and follows the mesh's format level.
-func (s *Service) join(ctx context.Context) error {
-	member, err := upgrade.Join(ctx, s.conn, upgrade.Options{
-		Service: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Gate: s.gate, OnUnsupported: s.lifecycle.End, AcceptLoss: s.opts.AcceptLoss, Logger: s.log,
+func (s *Service) join(ctx context.Context) (err error) {
+	s.member, err = upgrade.Join(ctx, s.conn, upgrade.Options{
+		Service: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Gate: s.gate, Pause: &s.pause, OnUnsupported: s.lifecycle.End,
+		AcceptLoss: s.opts.AcceptLoss, Logger: s.log,
 	})
 	if err == nil {
-		s.lifecycle.Add("format level", member.Stop)
+		s.lifecycle.Add("format level", s.member.Stop)
 	}
 	return err
 }
@@ -233,9 +238,8 @@ func closeConn(nc *nats.Conn) error {
 	return nil
 }
 
-// Stop shuts the router down. It refuses publishes, stops dispatching, waits up to
-// Options.DrainTimeout for in-flight deliveries, commits and disconnects. It returns early if ctx
-// ends. The shards' next owner takes over unfinished deliveries. Further calls wait for the first
+// Stop shuts the router down. It calls Drain, and then refuses publishes, commits and disconnects. It returns
+// early if ctx ends. The shards' next owner takes over unfinished deliveries. Further calls wait for the first
 // one.
 func (s *Service) Stop(ctx context.Context) error {
 	return s.lifecycle.Stop(ctx)
@@ -247,22 +251,3 @@ func (s *Service) Done() <-chan struct{} { return s.lifecycle.Done() }
 
 // Err returns the error with which the router stopped. Call it only after Done is closed.
 func (s *Service) Err() error { return s.lifecycle.Err() }
-
-// drain stops dispatching and waits up to Options.DrainTimeout for unsettled deliveries. It does
-// not wait if other routers are running, because they can take over the shards and receive the
-// outcomes.
-func (s *Service) drain(ctx context.Context) error {
-	s.host.drain()
-	if !s.host.env.Leases.Alone() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.opts.DrainTimeout)
-	defer cancel()
-	for s.host.unsettled() > 0 {
-		if !mesh.Sleep(ctx, drainPollInterval) {
-			s.log.Info("drain timed out; the next shard owner takes over the in-flight deliveries", "deliveries", s.host.unsettled())
-			return nil
-		}
-	}
-	return nil
-}

@@ -82,7 +82,7 @@ func (s *Service) wire(context.Context) error {
 		Logger: o.Logger, // the manager adds the service attribute itself
 	})
 	env.Brokers = brokerpool.New(brokerpool.Options{
-		Conn: s.conn, Log: s.log, NewBroker: o.NewBroker, OnChange: h.applyPlacement,
+		Conn: s.conn, Log: s.log, NewBroker: o.NewBroker, OnChange: h.applyPlacement, Pause: &s.pause,
 		WantedRevision: func() uint64 { return env.Settings.Current().PlacementRevision },
 	})
 	h.view = workers.NewView(workers.Options{
@@ -130,6 +130,10 @@ func (s *Service) loadConfig(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := s.member.Refresh(ctx); err != nil { // the mesh may have been restored while this router waited for the registry
+		return err
+	}
+	s.host.pause.Set(s.pause.IsPaused())
 	env := s.host.env
 	if env.JobNamespace, err = workers.LoadJobNamespace(ctx, s.conn, &stored.Config); err != nil {
 		return err
@@ -150,7 +154,9 @@ func (s *Service) loadHandoverTargets(ctx context.Context) error {
 // acquireShards opens this router's share of the shards. They start dispatching once their workers
 // are loaded from the registry.
 func (s *Service) acquireShards(ctx context.Context) (err error) {
-	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log, User: s.users.Get})
+	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{
+		Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log, User: s.users.Get, CheckChange: s.host.pause.Err,
+	})
 	if err != nil {
 		return err
 	}
@@ -192,7 +198,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	}
 	h := s.host
 	h.storage.Prime(ctx)
-	s.lifecycle.Go("monitors", h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks)
+	s.lifecycle.Go("monitors", h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks, s.pause.Defer(h.resume))
 	s.lifecycle.Go("balancer", func(ctx context.Context) { // the lease on the first shard selects one router to balance the cluster
 		cluster.NewInspector(s.conn).Balance(ctx, func() bool { return h.env.Leases.Holds(shardmap.Name(serviceName, 0)) }, s.log)
 	})
@@ -204,7 +210,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 			}
 		}
 	})
-	s.lifecycle.Add("deliveries", s.drain)
+	s.lifecycle.Add("publishes", func(context.Context) error { h.drain(); return nil })
 	return nil
 }
 
@@ -224,7 +230,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions, Pause: &s.host.pause}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.joins}).Serve(s.mesh),
@@ -240,5 +246,6 @@ func (s *Service) serve(ctx context.Context) error {
 		return err
 	}
 	s.lifecycle.Add("successors", s.host.env.Leases.PrepareSuccessors)
+	s.lifecycle.Add("deliveries", s.Drain)
 	return s.mesh.Flush(ctx)
 }

@@ -177,7 +177,7 @@ func TestCompose_RestoresBackupFromStdin(t *testing.T) {
 	node.mounts["/data"], node.env = t.TempDir(), renderComposeWith(t, []string{"AWAIT_RESTORE=true"}, "compose.yaml")["waybill"].Environment
 	node.start()
 	node.process.AwaitOutput(regexp.MustCompile("waiting for a restore"))
-	cmd := restore.command(restore.argv...)
+	cmd := restore.command(append(restore.argv, "--resume")...)
 	cmd.Stdin = strings.NewReader(backup)
 	output(t, cmd)
 	p.await("waybill")

@@ -42,6 +42,7 @@ type Mesh struct {
 	o       Options
 	nats    *natsserver.Server
 	gateway *gateway.Service
+	routing *router.Service
 	tls     *certs.Reloader // nil without TLS
 	// inMemory reports whether messages are stored only in memory.
 	inMemory     bool
@@ -145,6 +146,7 @@ func (m *Mesh) start(ctx context.Context) error {
 			return err
 		}
 	}
+	m.services.Add("deliveries", m.routing.Drain) // before the gateway stops, so that it still accepts publishes
 	return m.awaitReady(ctx)
 }
 
@@ -348,7 +350,7 @@ func (m *Mesh) router() (daemon.Service, error) {
 	if m.nats.IsClustered() {
 		shards = layout.ClusterShards
 	}
-	return router.New(router.Options{
+	s, err := router.New(router.Options{
 		BrokerSecrets: m.o.BrokerSecrets,
 		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Shards: m.o.Shards, DefaultShards: shards, Limits: m.o.Limits, MaxPayload: m.o.MaxPayload, StallThreshold: m.o.StallThreshold,
@@ -357,6 +359,8 @@ func (m *Mesh) router() (daemon.Service, error) {
 		// the other services.
 		DrainTimeout: m.o.Drain * 3 / 4,
 	})
+	m.routing = s
+	return s, err
 }
 
 func (m *Mesh) http() (daemon.Service, error) {
@@ -375,6 +379,8 @@ func (m *Mesh) http() (daemon.Service, error) {
 	}
 	if m.nats.IsClustered() {
 		o.NodeUnreadyReason, o.IsIsolated = m.unreadyReason, m.nats.IsIsolated
+	} else {
+		o.Drain /= 2 // the router may already have waited for the same webhook calls
 	}
 	s, err := gateway.New(o)
 	m.gateway = s
@@ -409,7 +415,7 @@ func (m *Mesh) drain(ctx context.Context) error {
 	return m.nats.Leave(ctx, m.services.Stop)
 }
 
-// Stop shuts the mesh down gracefully, after Options.ShutdownDelay. New publishes are rejected, in-flight deliveries may finish,
+// Stop shuts the mesh down gracefully, after Options.ShutdownDelay. In-flight deliveries may finish (see router.Service.Drain),
 // and all other messages remain stored. A cluster node passes its shards, leaders and clients to other
 // nodes. That takes at most Options.Drain, and closing the store at most another 30 s. Stop returns
 // early if ctx ends. Later calls wait for the first and return its result.

@@ -16,6 +16,9 @@ import (
 // Handle serves an operation, like Endpoint or BroadcastEndpoint.
 func Handle[Q, R any](s *Service, op wire.Operation[Q, R], h func(ctx context.Context, q Q) (R, error)) error {
 	name := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(op.Subject, clientwire.Prefix), s.o.Name+"."), ".", "-")
+	if !op.Idempotent && s.o.CheckChange != nil {
+		h = checked(s.o.CheckChange, h)
+	}
 	if op.PerApplication {
 		h = confined(s, h)
 	}
@@ -23,6 +26,16 @@ func Handle[Q, R any](s *Service, op wire.Operation[Q, R], h func(ctx context.Co
 		return BroadcastEndpoint(s, name, op.Subject, h)
 	}
 	return Endpoint(s, name, op.Subject, h)
+}
+
+// checked returns a handler that calls h unless check fails.
+func checked[Q, R any](check func() error, h func(context.Context, Q) (R, error)) func(context.Context, Q) (R, error) {
+	return func(ctx context.Context, q Q) (none R, _ error) {
+		if err := check(); err != nil {
+			return none, err
+		}
+		return h(ctx, q)
+	}
 }
 
 // confined returns a handler that limits each request, which must be a wire.Confinable, to its sender's applications.

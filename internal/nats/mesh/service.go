@@ -62,6 +62,8 @@ type ServiceOptions struct {
 	// CheckSender, if not nil, is called before an endpoint handles an administrative change (a
 	// request that the audit log records). Its error refuses the request.
 	CheckSender func(ctx context.Context) error
+	// CheckChange, if not nil, is called before Handle serves an operation that is not idempotent. Its error refuses the request.
+	CheckChange func() error
 	// User returns the record of a request's sender, or FORBIDDEN if it has none. Without it, the operations with
 	// wire.OperationInfo.PerApplication refuse all users.
 	User func(ctx context.Context, name string) (*wire.User, error)

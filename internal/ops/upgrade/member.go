@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -29,7 +30,7 @@ const (
 	// cannot serve this purpose, because an instance must be visible before it first reads data.
 	subjectReport = clientwire.Prefix + "upgrade.report"
 	// refreshInterval is the time between a Member's reads of the mesh record, and retryInterval the time
-	// after a read that failed or found no mesh. readTimeout limits each read.
+	// after a read that failed, or found no mesh or a paused one. readTimeout limits each read.
 	refreshInterval = 10 * time.Second
 	retryInterval   = time.Second
 	readTimeout     = 2 * time.Second
@@ -52,6 +53,8 @@ type Options struct {
 	Service, Instance, Version string
 	// Gate is required. The Member advertises its Build and keeps its level equal to the mesh's.
 	Gate *format.Gate
+	// Pause, if not nil, is kept equal to the mesh's pause.
+	Pause *pause.State
 	// OnUnsupported is required. It is called with UNSUPPORTED, possibly repeatedly, if the running
 	// instance finds the mesh at a level that it does not support. It must make the instance stop,
 	// without waiting for that.
@@ -146,7 +149,7 @@ func (m *Member) poll(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	err := m.read(ctx)
-	if err == nil {
+	if err == nil && !m.o.Pause.IsPaused() {
 		return refreshInterval
 	}
 	if protocol.CodeOf(err) == protocol.CodeUnsupported {
@@ -187,6 +190,7 @@ func (m *Member) apply(r *layout.Record) error {
 	}
 	if err == nil {
 		m.o.Gate.Set(r.Level)
+		m.o.Pause.Set(r.Paused)
 	}
 	return err
 }

@@ -54,7 +54,7 @@ func targetOf(request any) string {
 		return describeSchedule(&q)
 	case wire.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
-	case wire.BackupRequest:
+	case wire.BackupRequest, wire.MeshResumeRequest:
 		return pairs("all", true)
 	case wire.FinalizeRequest:
 		return pairs("format", "mesh")

@@ -92,6 +92,10 @@ func (s *runner) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+		if errors.Is(err, ledger.ErrResumed) {
+			s.set(nil, nil)
+			continue
+		}
 		s.set(nil, err)
 		if isUnreadable(err) {
 			first()

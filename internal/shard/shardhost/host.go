@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
@@ -93,6 +94,7 @@ type Host[O Owner[O]] struct {
 
 	o      HostOptions[O]
 	gate   *format.Gate
+	pause  pause.State
 	bodies *ledger.BodyCache
 	leases *lease.Manager
 	loads  *ledger.LoadReporter
@@ -161,7 +163,8 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 		return err
 	}
 	member, err := upgrade.Join(ctx, h.Conn, upgrade.Options{
-		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Gate: h.gate, OnUnsupported: h.stop.End, AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Gate: h.gate, Pause: &h.pause, OnUnsupported: h.stop.End,
+		AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 	})
 	if err != nil {
 		return err
@@ -174,7 +177,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	senders := users.NewCache(store, h.o.Logger)
 	h.stop.Go("users", senders.Run)
 	h.Mesh, err = mesh.NewService(h.Conn, mesh.ServiceOptions{
-		Name: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Logger: h.o.Logger, User: senders.Get,
+		Name: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Logger: h.o.Logger, User: senders.Get, CheckChange: h.pause.Err,
 	})
 	if err != nil {
 		return err
@@ -233,10 +236,10 @@ func (h *Host[O]) Require(f format.Feature) error { return h.gate.Require(f) }
 // Total returns the number of the service's shards across all instances.
 func (h *Host[O]) Total() int { return h.leases.Total() }
 
-// Go calls run in a goroutine, with a context that ends when the host stops. Stop waits for run to
-// return. Go must only be called from the function that is passed to Start.
+// Go calls run in a goroutine once the mesh is not paused, with a context that ends when the host stops. Stop waits for
+// run to return. Go must only be called from the function that is passed to Start.
 func (h *Host[O]) Go(name string, run func(ctx context.Context, log *slog.Logger)) {
-	h.stop.Go(name, func(ctx context.Context) { run(ctx, h.o.Logger) })
+	h.stop.Go(name, h.pause.Defer(func(ctx context.Context) { run(ctx, h.o.Logger) }))
 }
 
 // ledgerConnOptions returns the options for the ledgers' connection. It disables the reconnect
@@ -260,7 +263,7 @@ func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
 				Conn: conn, Stream: h.leases.Stream(name), Name: name, Owner: h.o.Instance,
 				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(name), SweepTrigger: h.leases.SweepTrigger(name),
-				Preload: h.leases.TakePreload(ctx, name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, Logger: h.o.Logger,
+				Preload: h.leases.TakePreload(ctx, name), AcceptLoss: h.o.AcceptLoss, Gate: h.gate, PausedUntil: h.pause.Until(), Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err
@@ -311,7 +314,7 @@ func (h *Host[O]) ready(context.Context, protocol.Empty) (wire.Ready, error) { /
 	}
 	return wire.Ready{
 		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,
-		Version: h.o.Version, ShardCoverage: h.leases.Coverage(),
+		Warnings: h.pause.Warnings(), Version: h.o.Version, ShardCoverage: h.leases.Coverage(),
 	}, nil
 }
 

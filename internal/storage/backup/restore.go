@@ -29,6 +29,8 @@ type RestoreOptions struct {
 	Replicas int
 	// Insecure allows restoring a secured mesh into a NATS server that requires no authentication.
 	Insecure bool
+	// Resume lets the restored mesh act as soon as it starts. By default it is paused; see package pause.
+	Resume   bool
 	Progress Progress     // required
 	Logger   *slog.Logger // required
 }
@@ -166,7 +168,7 @@ func isReplaced(s *layout.Store) bool { return isCopied(s) && s.Name != usersStr
 const usersStream = "KV_" + layout.UsersBucket
 
 // replaceRecord deletes the streams of the target's record, which are empty or left over from an
-// interrupted restore, and then records the backup's format level and shard counts.
+// interrupted restore, and then records the backup's format level and shard counts, and the pause.
 func (r *restorer) replaceRecord(ctx context.Context) error {
 	for _, store := range r.record.Stores() {
 		if !isReplaced(&store) {
@@ -178,6 +180,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 	}
 	r.record.ID, r.record.Services, r.record.Created = r.manifest.Mesh.ID, map[string]layout.Service{}, nil
 	r.record.Level, r.record.Finalizing = r.manifest.Mesh.Level, 0
+	r.record.SetPaused(!r.Resume)
 	for name, s := range r.manifest.Mesh.Services {
 		r.record.Services[name] = layout.Service{Shards: s.Shards, History: s.History} // on disk, even if the original was in memory
 	}

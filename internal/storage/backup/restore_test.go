@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
@@ -122,6 +123,25 @@ func wantSameContent(t *testing.T, target, source jetstream.JetStream) {
 	}
 	_, err := layout.Open(meshtest.Context(t), target, layout.Options{Service: "router", Shards: 2})
 	must(t, err)
+}
+
+// A version of format level 6 would ignore the pause, so it must refuse the record until the mesh is resumed.
+func TestRestore_PausesMeshOfAnyLevel(t *testing.T) {
+	t.Parallel()
+	ctx, target := meshtest.Context(t), startJetStream(t)
+	f := createFile(t, startSource(t).Conn(), ignoreProgress)
+	f.Manifest.Mesh.Level = format.Oldest
+	must(t, restore(ctx, f, target, ignoreProgress))
+	for _, want := range []bool{true, false} {
+		r, err := layout.Read(ctx, target.Conn())
+		must(t, err)
+		if r.Paused != want || (r.MinWriter > format.Oldest) != want {
+			t.Errorf("got %+v, want the pause and a newer minimum level to be %t", r, want)
+		}
+		if wasPaused, err := pause.Resume(ctx, target); wasPaused != want || err != nil {
+			t.Errorf("Resume: got %t and %v, want %t", wasPaused, err, want)
+		}
+	}
 }
 
 func TestRestore_PreservesSequencesAndTimes(t *testing.T) {

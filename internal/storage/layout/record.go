@@ -63,8 +63,22 @@ type Record struct {
 	Created []string `json:"created"`
 	// Restoring is true from the start of a restore until it has succeeded. No service starts meanwhile.
 	Restoring bool `json:"restoring,omitempty"`
+	// Paused is true from a restore until `waybill mesh resume`; see package pause. Change it with SetPaused.
+	Paused bool `json:"paused,omitempty"`
 	// Revision is the KV revision that was read or written last, or 0 if the record is not stored.
 	Revision uint64 `json:"-"`
+}
+
+// pauseLevel is the level of the first version that knows Record.Paused.
+const pauseLevel format.Level = 7
+
+// SetPaused sets Paused. While it is true, the versions that would ignore it refuse the record, whatever the mesh's level.
+func (r *Record) SetPaused(isPaused bool) {
+	if r.Paused = isPaused; isPaused {
+		r.MinWriter = max(r.MinWriter, pauseLevel)
+	} else {
+		r.MinWriter = min(r.MinWriter, r.Level)
+	}
 }
 
 // Service describes the storage of a service that partitions its messages into shards.

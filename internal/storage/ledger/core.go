@@ -41,6 +41,8 @@ type Ledger struct {
 
 	commitTime time.Duration // the longest recent wait for an acknowledgment
 
+	isPaused bool // see Options.PausedUntil
+
 	pending *pendingCommit // the commit in progress, or nil
 	closing bool
 	closed  bool
@@ -86,6 +88,7 @@ func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
+	l.isPaused = o.PausedUntil != nil
 	l.compaction = compaction{state: s, env: e, fetcher: reads, trigger: o.SweepTrigger, log: o.Logger}
 	l.relay = relay{
 		name: o.Name, state: s, stage: staged, env: e, store: st, fetcher: reads, bodies: o.BodyCache, log: o.Logger,
@@ -117,6 +120,12 @@ func (l *Ledger) turn() time.Time {
 	now := l.env.now()
 	l.clock.advance(now) // Usage needs the current lead
 	l.flushCallbacks()
+	if l.isPaused {
+		if l.closing {
+			l.close(nil)
+		}
+		return time.Time{}
+	}
 	wake := l.owner.Tick(now)
 	l.flushCallbacks()
 	if !l.closing {
@@ -175,6 +184,10 @@ func earliest(a, b time.Time) time.Time {
 
 // Name returns the ledger's name.
 func (l *Ledger) Name() string { return l.name }
+
+// IsPaused reports whether the ledger was opened with Options.PausedUntil, so that it never commits. It is safe for
+// concurrent use.
+func (l *Ledger) IsPaused() bool { return l.isPaused }
 
 // Epoch returns the current owner's epoch. The epoch increases each time the ledger is opened.
 func (l *Ledger) Epoch() uint64 { return l.epoch }

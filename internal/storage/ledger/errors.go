@@ -10,6 +10,9 @@ import (
 // ErrStale is the error with which a ledger closes after another owner has opened it.
 var ErrStale = errors.New("ledger: fenced by a newer owner")
 
+// ErrResumed is the error with which a ledger closes at the end of Options.PausedUntil. It must be opened again.
+var ErrResumed = errors.New("ledger: the pause has ended")
+
 // ErrNewerFormat is wrapped by the error for a log that has a frame of a higher format level or a record
 // of an unknown kind. Such a log is intact, so Options.AcceptLoss does not apply.
 var ErrNewerFormat = protocol.Errorf(protocol.CodeUnsupported,

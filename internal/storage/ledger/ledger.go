@@ -62,6 +62,10 @@ type Options struct {
 	// Gate provides the mesh's format level, which is stored in every commit and determines the record
 	// kinds that may be written. If it is nil, the level is format.Oldest.
 	Gate *format.Gate
+	// PausedUntil, if not nil, opens the ledger only for inspection. It then never calls Owner.Tick, commits nothing and
+	// takes no part in handovers, so operations that wait for a commit must not be started. When the channel is closed, the
+	// ledger closes with ErrResumed, which discards whatever its owner has staged.
+	PausedUntil <-chan struct{}
 	// Logger receives the log records, to which the ledger adds its name. If it is nil, they are
 	// discarded.
 	Logger *slog.Logger

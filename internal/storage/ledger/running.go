@@ -70,6 +70,15 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 		return nil, err
 	}
 	epoch, messages, seq := t.state.epoch, t.state.messages, t.state.seq
+	if o.PausedUntil != nil {
+		r.spawn(func(ctx context.Context) func() {
+			select {
+			case <-o.PausedUntil:
+			case <-ctx.Done():
+			}
+			return func() { r.ledger.close(ErrResumed) }
+		})
+	}
 	opened := make(chan struct{})
 	go r.run(opened)
 	<-opened

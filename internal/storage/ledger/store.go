@@ -98,7 +98,7 @@ func (s *natsStore) unsubscribe() {
 
 func (s *natsStore) onHandover(l *Ledger, m *nats.Msg) {
 	s.post(func() {
-		l.inbox.receive(m.Data, l.closing, func(answer []byte) { _ = m.Respond(answer) }) // the sender retries if the reply is lost
+		l.inbox.receive(m.Data, l.closing || l.isPaused, func(answer []byte) { _ = m.Respond(answer) }) // the sender retries if the reply is lost
 	})
 }
 

@@ -50,7 +50,7 @@ func TestWorker_SurvivesRestoreAndShortenedLog(t *testing.T) {
 		}
 		handle("later")
 		m.Data = t.TempDir()
-		run("restore", backup, "--data", m.Data)
+		run("restore", backup, "--data", m.Data, "--resume")
 		restart(func() error { return nil })
 		handle("restored")
 	})

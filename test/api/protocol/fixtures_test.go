@@ -69,6 +69,7 @@ var documents = []any{
 	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{}, clientwire.Progress{},
 	protocol.ExecutionStatus{}, protocol.RouteStatus{}, protocol.ExecutionCounts{},
 	wire.UpgradeStatus{}, wire.UpgradeInstance{}, wire.UpgradeFeature{}, wire.FinalizeRequest{}, wire.FinalizeReply{},
+	wire.MeshResumeRequest{}, wire.MeshResumeReply{},
 	wire.BackupRequest{}, wire.VerifyRequest{}, wire.VerifyReply{}, wire.NodeFault{},
 	wire.NodeRemoveRequest{}, wire.ClusterStatus{}, wire.ClusterNode{}, wire.ClusterStore{}, wire.Replica{}, wire.ClusterInstance{},
 	wire.Broker{}, wire.Route{}, wire.Placement{}, wire.PlacedBroker{}, wire.PrepareReply{}, wire.DuplicateBroker{}, wire.ShardCoverage{}, wire.BrokersRequest{}, wire.BrokersPage{}, wire.BrokerInfo{}, wire.BrokerStats{},

@@ -150,6 +150,8 @@ func TestItems_SurviveRestoreWithBrokerAhead(t *testing.T) {
 
 		wantOutput(t, m.Run("restore", file, "--data", data), 0, "")
 		m = harness.StartOn(t, data)
+		wantOutput(t, m.Run("execution", "show", "closed"), 0, "running")
+		wantOutput(t, m.Run("mesh", "resume"), 0, "")
 		c = m.Connect()
 		for _, execution := range []string{"known", "unknown"} { // a reused number would end before its older message arrives
 			m.CheckRoundTrip(execution, "other", b.name)

@@ -46,7 +46,7 @@ func TestSavedData_FinishesItsWorkExactly(t *testing.T) { //nolint:tparallel // 
 			"directory":                  {"", false},
 			"directory finalized":        {"", true},
 			"backup":                     {"--data=data", false},
-			"backup resharded finalized": {"--data=data --shards=3", true},
+			"backup resharded finalized": {"--data=data --shards=3 --resume", true},
 		} {
 			t.Run(fmt.Sprintf("level %d/%s", level, name), func(t *testing.T) {
 				t.Parallel()
@@ -90,10 +90,25 @@ func openSavedWork(t *testing.T, b *harness.Build, level format.Level, restoreFl
 		w.do("restore "+restoreFlags, backupFile)
 	}
 	w.open()
+	if restoreFlags != "" && !strings.Contains(restoreFlags, "--resume") {
+		w.resume()
+	}
 	if got := w.level(); got != level {
 		t.Fatalf("got format level %d, want %d", got, level)
 	}
 	return w
+}
+
+// resume checks that the restored mesh is paused and can be inspected, and then resumes it.
+func (w *savedWork) resume() {
+	for command, want := range map[string]string{"execution show joining": "running", "dlq ls --json": "the handler is broken", "mesh reconcile": ""} {
+		if got := w.do(command); !strings.Contains(got, want) {
+			w.t.Errorf("%s: got %s, want %q", command, got, want)
+		}
+	}
+	if got := w.do("mesh resume"); !strings.Contains(got, "resumed the mesh") {
+		w.t.Errorf("got %q, want the mesh to have been paused", got)
+	}
 }
 
 // open starts the mesh, and creates an application for it.

@@ -90,7 +90,7 @@ func TestStockNATS_BackupAndRestoreKeepEveryKindOfState(t *testing.T) {
 	}...)
 	awaitTransferred(source) // a worker exits before its outcome is committed
 	run(source, [2]string{"backup " + file})
-	run(target, [2]string{"restore " + file})
+	run(target, [2]string{"restore --resume " + file})
 	startServices(t, []string{"--nats", target})
 	awaitTransferred(target)
 	run(target, [][2]string{

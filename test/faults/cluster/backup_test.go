@@ -54,7 +54,7 @@ func wantOutput(t *testing.T, got, want string) {
 func restoreNode(t *testing.T, source *harness.Mesh, file string) *harness.Mesh {
 	t.Helper()
 	data := filepath.Join(t.TempDir(), "data")
-	runOK(t, source, "restore", file, "--data", data)
+	runOK(t, source, "restore", file, "--data", data, "--resume")
 	return harness.StartOn(t, data)
 }
 
@@ -107,7 +107,7 @@ func TestRestore_MovesMeshFromOneNodeToThreeAndBack(t *testing.T) {
 	source.Kill()
 
 	c := startAwaitingRestore(t, harness.NodeOptions{})
-	runOK(t, c.Mesh, "restore", file)
+	runOK(t, c.Mesh, "restore", file, "--resume")
 	c.AwaitReady()
 	wantOutput(t, runExpecting(t, c.Mesh, harness.ExitRefused, "restore", file), "already holds a mesh")
 	wantThreeReplicas(t, c.Mesh)
@@ -133,7 +133,7 @@ func TestRestore_SpreadsSingleNodeOverThreeRouters(t *testing.T) {
 
 	c := startAwaitingRestore(t, harness.NodeOptions{})
 	wantOutput(t, runExpecting(t, c.Mesh, harness.ExitUsage, "restore", file), "pass --shards 6")
-	runOK(t, c.Mesh, "restore", file, "--shards", "6")
+	runOK(t, c.Mesh, "restore", file, "--shards", "6", "--resume")
 	c.AwaitReady()
 	awaitTwoShardsPerRouter(t, c)
 }
@@ -191,6 +191,8 @@ func TestRestore_KeepsMeshSecuredWithItsUsers(t *testing.T) {
 	as(source.Service, url, harness.ExitOK, "restore", file)
 	c.AwaitReady()
 	wantOutput(t, as(operator, url, harness.ExitOK, "mesh", "audit", "--actor", setup.AdminUser), "backup.begin")
+	as(operator, url, harness.ExitRefused, "mesh", "resume")
+	as(source.Admin, url, harness.ExitOK, "mesh", "resume")
 
 	data := filepath.Join(t.TempDir(), "data")
 	runOK(t, c.Mesh, "restore", file, "--data", data)
@@ -318,6 +320,7 @@ func TestRestore_DeliversToWorkerThatOutlivedIt(t *testing.T) {
 	}
 	runOK(t, m, "restore", file, "--data", m.Data)
 	m.Restart()
+	runOK(t, m, "mesh", "resume")
 	exchange("after")
 	checkIncident(m)
 }

@@ -62,7 +62,7 @@ func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 	}
 
 	nodes = startAwaitingRestore(t, harness.NodeOptions{Proxied: true})
-	runOK(t, nodes.Mesh, "restore", file, "--shards", "5")
+	runOK(t, nodes.Mesh, "restore", file, "--shards", "5", "--resume")
 	nodes.AwaitReady()
 	wantRunsInEachState(t, nodes.Connect())
 	deregisterWorkers(t, nodes.Mesh)

@@ -52,7 +52,7 @@ func TestRestore_ReshardsUnderSurvivingClient(t *testing.T) {
 		if err := os.RemoveAll(m.Data); err != nil {
 			t.Fatal(err)
 		}
-		runOK(t, m, "restore", file, "--data", m.Data, "--shards", shards)
+		runOK(t, m, "restore", file, "--data", m.Data, "--shards", shards, "--resume")
 		m.RestartWith("--shards", shards)
 		publish(shards)
 		wantResults()

@@ -106,7 +106,7 @@ func TestRetention_SurvivesCrashRestoreAndResharding(t *testing.T) {
 		s.cli("backup", file, "--overwrite")
 		s.Kill()
 		requireNoError(t, os.RemoveAll(s.Data))
-		s.cli("restore", file, "--data", s.Data, "--shards", shards)
+		s.cli("restore", file, "--data", s.Data, "--shards", shards, "--resume")
 		s.Restart()
 		check("with --shards " + shards)
 	}

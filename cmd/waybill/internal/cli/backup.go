@@ -34,6 +34,8 @@ type backupResult struct {
 	Note    string    `json:"note"`
 	// Replicas is the replica count of the restored mesh, or 0 if nothing was restored.
 	Replicas int `json:"replicas,omitempty"`
+	// Paused reports whether the restored mesh waits for waybill mesh resume.
+	Paused bool `json:"paused,omitempty"`
 }
 
 func newBackupResult(file string, m *backup.Manifest) backupResult {
@@ -86,7 +88,8 @@ func (a *app) byteProgress(activity string) backup.Progress {
 type restoreCmd struct {
 	File     string `arg:"" help:"File that waybill backup created, or - for stdin." type:"path"`
 	Data     string `help:"Restore into this empty or missing data directory of a single node, instead of into the NATS servers at --nats." placeholder:"DIR" type:"path" xor:"target,replicas,insecure"`
-	Verify   bool   `help:"Only verify the file; restore nothing." xor:"target,replicas,insecure"`
+	Verify   bool   `help:"Only verify the file; restore nothing." xor:"target,replicas,insecure,resume"`
+	Resume   bool   `help:"Let the restored mesh act as soon as it starts. Stop the original mesh first. By default, it is paused until waybill mesh resume." xor:"resume"`
 	Replicas int    `help:"Number of NATS servers that store each message of the restored mesh. Default 3 on a cluster, otherwise 1." placeholder:"N" xor:"replicas"`
 	Shards   int    `help:"Redistribute the messages over this many router shards, at most 256. Stop publishers and workers before the backup. Default: the count of the backup." placeholder:"N"`
 	Insecure bool   `help:"Allow restoring a secured mesh into NATS servers without authentication. Anyone who can connect may read its messages and secrets." xor:"insecure"`
@@ -110,7 +113,7 @@ func (c *restoreCmd) Run(a *app) error {
 		if result.Replicas, err = c.restore(a, f); err != nil {
 			return err
 		}
-		outcome = "restored " + c.source()
+		outcome, result.Paused = "restored "+c.source(), !c.Resume
 	}
 	return a.show(result, func() {
 		a.printf("%s: %s of data from %s; %s", outcome, byteSize(result.Bytes), result.Began.Format(time.RFC3339), remoteBrokersNote)
@@ -122,6 +125,10 @@ func (c *restoreCmd) Run(a *app) error {
 			a.printf("next: waybill up --data %s --config FILE, where FILE is the mesh's waybill.yaml", shellQuote(c.Data))
 		default:
 			a.printf("next: waybill up --data %s", shellQuote(c.Data))
+		}
+		if result.Paused {
+			a.printf("the mesh starts paused: you can inspect it, but it accepts and delivers no message, and contacts no broker or webhook")
+			a.printf("to recover with it, stop the original mesh and run: waybill mesh resume")
 		}
 	})
 }
@@ -147,7 +154,7 @@ func (c *restoreCmd) open(a *app) (*backup.File, error) {
 }
 
 func (c *restoreCmd) restore(a *app, f *backup.File) (replicas int, err error) {
-	o := backup.RestoreOptions{Replicas: c.Replicas, Insecure: c.Insecure, Progress: a.byteProgress("restoring"), Logger: a.log(slog.LevelWarn)}
+	o := backup.RestoreOptions{Replicas: c.Replicas, Insecure: c.Insecure, Resume: c.Resume, Progress: a.byteProgress("restoring"), Logger: a.log(slog.LevelWarn)}
 	if c.Data != "" {
 		o.Insecure = true // the temporary server has no listener
 		return 1, natsserver.Restore(a.ctx, c.Data, f.Manifest.Secured, o.Logger, func(nc *nats.Conn) error {

@@ -66,7 +66,7 @@ func (m *Manager) editConfig(ctx context.Context, e configEdit) (editResult, err
 			m.cache(edit.after)
 			m.broadcastConfig(edit.after)
 		}
-		if m.o.Offline {
+		if m.isOffline() {
 			return edit, nil
 		}
 		err = m.confirmConfig(ctx, &edit, e.purge)
@@ -118,7 +118,7 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	if err := m.checkStore(ctx, edit.before, edit.after); err != nil {
 		return edit, err
 	}
-	if m.o.Offline {
+	if m.isOffline() {
 		err := m.checkOffline(ctx, &edit, e.abandon)
 		return edit, err
 	}
@@ -140,10 +140,13 @@ func (m *Manager) checkKeys(before, after *State) error {
 	return cmp.Or(after.result.RequireFeatures(m.o.Gate, before.result), after.checkDeclaredBrokers())
 }
 
+// isOffline reports whether the routers can neither check nor confirm an edit.
+func (m *Manager) isOffline() bool { return m.o.Offline || m.o.Pause.IsPaused() }
+
 // checkOffline rejects edits that require other services to be running.
 func (m *Manager) checkOffline(ctx context.Context, edit *editResult, abandon []string) error {
 	if queues := edit.changedQueues(); len(queues) > 0 {
-		return protocol.Errorf(protocol.CodeUnavailable, "cannot define, change or remove queue %s while the mesh is stopped: omit queue_configs and apply it once the mesh is running", queues[0])
+		return protocol.Errorf(protocol.CodeUnavailable, "cannot define, change or remove queue %s while the mesh is stopped or paused: omit queue_configs and apply it once the mesh is running", queues[0])
 	}
 	return m.checkRetired(ctx, edit.before, edit.after, abandon)
 }

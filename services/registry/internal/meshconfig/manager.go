@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -36,6 +37,8 @@ type Options struct {
 	OnChange func()
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
+	// Pause is the mesh's pause, or nil. During it, edits are stored as with Offline, and Startup.Verify is not called.
+	Pause *pause.State
 	// Gate decides which keys the mesh's format level allows. If it is nil, the level is format.Oldest.
 	Gate *format.Gate
 }

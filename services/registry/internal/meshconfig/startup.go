@@ -68,7 +68,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 		m.cache(after)
 		return nil
 	}
-	if verify := m.o.Startup.Verify; verify != nil && changesPlacement(before, after) {
+	if verify := m.o.Startup.Verify; verify != nil && !m.o.Pause.IsPaused() && changesPlacement(before, after) {
 		if err := verify(ctx, after.placement()); err != nil {
 			cause := protocol.AsError(err)
 			return protocol.Errorf(cause.Code, "%s; the configuration was not stored: correct it and start again", cause.Message)

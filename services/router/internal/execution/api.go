@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -32,6 +33,8 @@ type API struct {
 	Leases *lease.Manager
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
+	// Pause is the pause of this router's shards, or nil.
+	Pause *pause.State
 }
 
 // Serve adds the endpoints to s.
@@ -90,6 +93,9 @@ func senderOf(ctx context.Context) string {
 func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	if err := cmp.Or(checkID(q.Execution), wire.CheckWait(q.WaitMs)); err != nil {
 		return protocol.ExecutionStatus{}, err
+	}
+	if isChange(&q) && a.Pause.IsPaused() { // callOwner would repeat the request, as during a failover
+		return protocol.ExecutionStatus{}, pause.ErrPaused
 	}
 	q.User = senderOf(ctx)
 	return callOwner(ctx, a, wire.VerbExecution, (*Table).Handle, q)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -37,6 +38,9 @@ func (t *Table) Handle(ctx context.Context, sent wire.ExecutionRequest) (protoco
 	if err := scope.CheckExecution(sent.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	if isChange(&sent) && t.Ledger.IsPaused() {
+		return protocol.ExecutionStatus{}, pause.ErrPaused
+	}
 	q, err := newRequest(ctx, t, &sent)
 	if err != nil {
 		return protocol.ExecutionStatus{}, err
@@ -46,6 +50,11 @@ func (t *Table) Handle(ctx context.Context, sent wire.ExecutionRequest) (protoco
 		return archiveReader{t}.handle(ctx, q, item)
 	}
 	return status, err
+}
+
+// isChange reports whether q requests more than a status.
+func isChange(q *wire.ExecutionRequest) bool {
+	return q.Start != nil || q.Close != nil || q.Cancel || q.Signal != nil || q.SkipAll || len(q.Skip) > 0
 }
 
 // apply is like Table.Handle for an execution that is not in the history.

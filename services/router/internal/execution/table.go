@@ -225,6 +225,10 @@ func (t *Table) committed(r *run) {
 
 // awaitCommit calls done once r's record is committed, which a check may have left to a later commit.
 func (t *Table) awaitCommit(r *run, done func()) {
+	if t.Ledger.IsPaused() { // the shard derives the same record again when it is resumed
+		done()
+		return
+	}
 	if r.uncommitted > 0 {
 		t.Ledger.Flush()
 	}

@@ -78,8 +78,9 @@ type Table struct {
 	// Concurrency obtains the permits of the concurrency limits that routes share among all executions.
 	Concurrency concurrency.Holder
 
-	// Draining is set when the router is shutting down. No queue is then published to or consumed.
-	Draining bool
+	// Draining is set when the router is shutting down or paused. No queue is then consumed. RefusesPublishes is set in the
+	// last step of a shutdown.
+	Draining, RefusesPublishes bool
 	// RegistryLoaded is set once the shard knows all registered workers and the definitions of its named queues.
 	RegistryLoaded bool
 	// UncommittedMigrations counts the records of migrations between brokers that are being committed. Nothing may be

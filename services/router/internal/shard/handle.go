@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/history"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -63,6 +64,7 @@ type Handle struct {
 	outcomePrefix string // starts the reply subject of each delivery
 	replyPrefix   string // is unique to this Handle; see HandleReply
 	opensDraining bool
+	isPaused      bool // see ledger.Options.PausedUntil
 	env           *Env
 	shard         *shard
 	catalog       *history.Catalog // of the preload, until the shard has opened
@@ -88,6 +90,7 @@ func NewHandle(env *Env, name string, index int, draining bool) *Handle {
 // OutcomeSubject and HandleOutcome may be called.
 func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
 	defer close(o.opened)
+	o.isPaused = options.PausedUntil != nil
 	if options.Preload != nil {
 		o.catalog, _ = options.Preload.OwnerState.(*history.Catalog)
 	}
@@ -127,7 +130,7 @@ func (o *Handle) awaitConfirmations(ctx context.Context) {
 	defer cancel()
 	for {
 		isPending, err := queryShard(ctx, o, func(sh *shard) bool {
-			sh.queues.Draining = true
+			sh.queues.Draining, sh.queues.RefusesPublishes = true, true
 			return !sh.remote.Outbox.IsIdle() || sh.remote.Stores.HasPendingPublishes()
 		})
 		if err != nil || !isPending || !mesh.Sleep(ctx, confirmationPoll) {
@@ -182,8 +185,11 @@ func (o *Handle) Err() error { return o.running.Err() }
 func (o *Handle) CommitErr() error { return o.running.CommitErr() }
 
 // Submit passes a copy of r to the shard, which replies to the publisher. It fails if the shard is
-// overloaded, out of storage or closed, and the caller must then reply.
+// paused, overloaded, out of storage or closed, and the caller must then reply.
 func (o *Handle) Submit(r *publish.Request) error {
+	if o.isPaused {
+		return pause.ErrPaused
+	}
 	if o.running.Full() {
 		return errStorageFull
 	}
@@ -214,7 +220,7 @@ func (o *Handle) reserve(to *publish.Route, size int64) bool {
 // The record waits behind the destination's held publishes, so an overloaded shard drops it to bound its
 // memory. A publish that names the missing number as its predecessor is then refused with UNAVAILABLE.
 func (o *Handle) RecordRejection(to *publish.Route, stamp clientwire.PublishStamp, err error) {
-	if o.reserve(to, 0) {
+	if !o.isPaused && o.reserve(to, 0) {
 		o.running.Send(&staging.Publication{Route: to, Stamp: stamp, Rejection: err})
 	}
 }
@@ -225,13 +231,18 @@ func (o *Handle) StorageFull() bool { return o.running.Full() }
 // Drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
 func (o *Handle) Drain() { o.send(funcEvent((*shard).drain)) }
 
+// StopDeliveries is like Drain, but the shard still accepts publishes.
+func (o *Handle) StopDeliveries() { o.send(funcEvent((*shard).stopDeliveries)) }
+
 // Wake makes the shard run its timers.
 func (o *Handle) Wake() { o.send(funcEvent(func(*shard) {})) }
 
 // ApplyPlacement moves the shard's queues to the brokers that p assigns to them. It does nothing if
-// the shard already uses a newer placement (mapping of queues to brokers).
+// the shard is paused, or already uses a newer placement (mapping of queues to brokers).
 func (o *Handle) ApplyPlacement(p *brokerpool.Placement) {
-	o.send(funcEvent(func(sh *shard) { sh.remote.ApplyPlacement(p) }))
+	if !o.isPaused {
+		o.send(funcEvent(func(sh *shard) { sh.remote.ApplyPlacement(p) }))
+	}
 }
 
 // Load returns the messages and bytes in the shard's ledger, including publishes that are being
@@ -268,9 +279,12 @@ func (o *Handle) LargestPublishers() map[uint32]wire.Usage {
 	return nil
 }
 
-// Unsettled returns the number of in-flight deliveries plus the failed ones whose retry action is not
-// committed.
-func (o *Handle) Unsettled() int64 { return o.shard.tracker.UnsettledCount() }
+// MustDrain reports whether the shard has a delivery that a restart would repeat or, if all is set, any unsettled
+// delivery. It returns false if the shard is closed or ctx has ended.
+func (o *Handle) MustDrain(ctx context.Context, all bool) bool {
+	must, err := queryShard(ctx, o, func(sh *shard) bool { return all && sh.tracker.UnsettledCount() > 0 || sh.tracker.WouldRepeat() })
+	return must && err == nil
+}
 
 // SyncConsumers replaces w's consumers in the shard with those in subs. frameSubject receives
 // batched deliveries, and is empty if the worker accepts none.

@@ -24,7 +24,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.queues.Open()
 	sh.shareConcurrency()
 	sh.issuer.Open()
-	sh.queues.Draining = sh.handle.opensDraining
+	sh.queues.Draining, sh.queues.RefusesPublishes = sh.handle.opensDraining || sh.handle.isPaused, sh.handle.opensDraining
 	if l := sh.env.Limits.Limits; l.QueueMessages > 0 || l.QueueBytes > 0 {
 		sh.queues.Delayed.Open(&sh.queues, led.Queues(), sh.countDelayed)
 	}
@@ -52,13 +52,26 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.remote.Trimmer.Open()
 	sh.openEndings()
 	sh.remote.Migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
-	sh.recovery.Begin()
+	sh.beginRecovery()
 	for _, q := range configured {
 		q.ApplyOptions()
 	}
 	sh.queues.Routes.ServeNewQueues()
 	sh.remote.DeactivateIfUnused()
 	sh.admission.PublishGauges()
+}
+
+// beginRecovery starts the wait for the workers' reports. A paused shard has no deliveries, so it shows its messages as ready.
+func (sh *shard) beginRecovery() {
+	sh.recovery.Begin()
+	if !sh.handle.isPaused {
+		return
+	}
+	for _, q := range sh.queues.All() {
+		if q.IsRecovering() {
+			q.FinishRecovery()
+		}
+	}
 }
 
 // restoreEntry restores a message that a previous owner of the shard left in the ledger. A message
@@ -87,6 +100,11 @@ func (sh *shard) setTime(now time.Time) {
 
 // drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
 func (sh *shard) drain() {
+	sh.queues.RefusesPublishes = true
+	sh.stopDeliveries()
+}
+
+func (sh *shard) stopDeliveries() {
 	sh.queues.Draining = true
 	for _, q := range sh.queues.All() {
 		sh.queues.Remote.UpdateDemand(q)

@@ -109,7 +109,7 @@ func TestHolding_ChecksQuotaOnRelease(t *testing.T) {
 
 func TestHolding_RefusesHeldPublishesOnce(t *testing.T) {
 	for want, stop := range map[string]func(f *fixture){
-		"shutting down": func(f *fixture) { f.Queues.Draining = true; f.stager.ReleaseHeld() },
+		"shutting down": func(f *fixture) { f.Queues.RefusesPublishes = true; f.stager.ReleaseHeld() },
 		"is moving":     func(f *fixture) { f.stager.RefuseAll(nil) },
 	} {
 		f := newFixture(t, limits.Limits{})

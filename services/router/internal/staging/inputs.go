@@ -35,7 +35,7 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 		bytes[p.Route.Queue] += p.Size
 		total += p.Size
 	}
-	if st.Queues.Draining {
+	if st.Queues.RefusesPublishes {
 		return 0, publish.ErrDraining
 	}
 	for _, name := range slices.Sorted(maps.Keys(counts)) {

@@ -121,7 +121,7 @@ func (st *Stager) Submit(p *Publication) {
 
 // ReleaseHeld submits the held publishes that no longer have to wait, and reports whether there were any.
 func (st *Stager) ReleaseHeld() bool {
-	if st.shares.shouldYield() && !st.Queues.Draining {
+	if st.shares.shouldYield() && !st.Queues.RefusesPublishes {
 		return false
 	}
 	return st.held.release(st.trySubmit)
@@ -139,7 +139,7 @@ func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 //   - p would overtake the messages in its queue's outbox.
 //   - The shard has just opened, and does not know yet whether the holder of p's unique key is running.
 func (st *Stager) trySubmit(p *Publication) bool {
-	if st.Queues.UncommittedMigrations > 0 || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p) || st.awaitsHolder(p)) {
+	if st.Queues.UncommittedMigrations > 0 || !st.Queues.RefusesPublishes && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p) || st.awaitsHolder(p)) {
 		return false
 	}
 	st.Admission.Unreserve(p.Size)
@@ -189,7 +189,7 @@ func (st *Stager) stage(p *Publication) error {
 	switch {
 	case p.Rejection != nil:
 		return p.Rejection
-	case st.Queues.Draining:
+	case st.Queues.RefusesPublishes:
 		return publish.ErrDraining
 	case len(st.Stores.Remotes) > 0 && st.Shard.LeaseState() != lease.Held:
 		return publish.ErrNoLease // the log rejects a former owner's writes, but a remote broker does not

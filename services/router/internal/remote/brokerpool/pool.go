@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -45,6 +46,8 @@ type Options struct {
 	WantedRevision func() uint64
 	// OnChange is called with each placement that becomes current, in order.
 	OnChange func(p *Placement)
+	// Pause is the mesh's pause, or nil. During it, the pool connects to no broker, and all brokers are pending.
+	Pause *pause.State
 }
 
 // Pool holds a router's open broker connections and its current placement. It is safe for
@@ -216,7 +219,12 @@ func (pl *Pool) buildPlacementLocked(ctx context.Context, to *wire.Placement) (*
 	if p.Routing, err = config.NewRouting(to); err != nil {
 		return nil, err
 	}
+	paused := pl.opts.Pause.Err()
 	for _, b := range to.Brokers {
+		if paused != nil {
+			p.Pending = append(p.Pending, PendingBroker{b, paused, pl.pendingSince(b.ID)})
+			continue
+		}
 		r, err := pl.connectBrokerLocked(ctx, b)
 		switch {
 		case err == nil:

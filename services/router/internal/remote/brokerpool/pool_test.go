@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ops/pause"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -85,6 +86,26 @@ func placed(id, address string, state wire.BrokerState) wire.PlacedBroker {
 
 func placementOf(brokers ...wire.PlacedBroker) wire.Placement {
 	return wire.Placement{Adapter: "builtin", Brokers: brokers}
+}
+
+func TestOpen_ConnectsToNoBrokerDuringPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, paused := new(fakeServer), new(pause.State)
+		pool := newTestPool(map[string]*fakeServer{"up": server})
+		pool.opts.Pause = paused
+		paused.Set(true)
+		if err := pool.Open(t.Context(), placementOf(placed("a", "up", wire.BrokerActive))); err != nil {
+			t.Fatal(err)
+		}
+		go pool.Run(t.Context())
+		for _, want := range []int64{0, 1} {
+			<-time.After(time.Minute)
+			if got := server.connections.Load(); got != want {
+				t.Errorf("got %d connections, want %d", got, want)
+			}
+			paused.Set(false)
+		}
+	})
 }
 
 func TestOpen_RequiresDistinctReachableActiveBrokers(t *testing.T) {
