@@ -50,6 +50,7 @@ type Client struct {
 	secured          bool   // NATS may deny subjects, because it authenticates clients
 	clustered        bool   // the NATS server belongs to a cluster
 	node             nodewatch.Watcher
+	restart          restartWatch
 	denials          denials
 	login            *loginMonitor
 	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
@@ -224,6 +225,7 @@ func (c *Client) openPublishers() []*Publisher {
 }
 
 func (c *Client) onReconnect() {
+	c.restart.onReconnect()
 	c.login.reset()
 	c.awaitAccountLimits(c.lifetime)
 	c.online.open()
@@ -350,8 +352,11 @@ func (c *Client) request(ctx context.Context, action, subject string, q any) (*n
 		}
 		return c.requestOnce(ctx, action, &nats.Msg{Subject: subject, Data: body})
 	}
-	if !c.clustered || ctx.Value(noRepeatsKey{}) != nil {
+	if ctx.Value(noRepeatsKey{}) != nil {
 		return send(ctx)
+	}
+	if !c.clustered {
+		return c.sendAcrossRestart(ctx, send)
 	}
 	reply, err := repeatRequest(ctx, repeatInterval, isTransient, send)
 	return reply, c.withOutageCause(err)
@@ -412,7 +417,7 @@ func requestError(ctx context.Context, subject string, err error) error {
 	case protocol.CodeOf(err) != "":
 		return err
 	case errors.Is(err, nats.ErrNoResponders):
-		return protocol.Errorf(protocol.CodeUnavailable, "no service is available for %s (check `waybill mesh stats` or run `waybill up`)", subject)
+		return protocol.Errorf(protocol.CodeUnavailable, noServicePrefix+"%s (check `waybill mesh stats` or run `waybill up`)", subject)
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case errors.Is(err, nats.ErrTimeout), errors.Is(err, context.DeadlineExceeded):

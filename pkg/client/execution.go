@@ -91,7 +91,7 @@ type statusRequest struct {
 	subject   string
 	body      any
 	wait      time.Duration // how long the router may hold its reply
-	failsFast bool          // UNAVAILABLE is not retried
+	failsFast bool          // UNAVAILABLE is not retried, except during a restart
 	isUnsafe  bool          // TIMEOUT is not retried, because a second copy could have a further effect
 	isMinimal bool          // see clientwire.HeaderPrefer
 	header    nats.Header
@@ -123,7 +123,9 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 	body := bytes.TrimSpace(encoded.Bytes())
 	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
-	reply, err := repeatRequest(ctx, q.wait+repeatInterval, q.retries, func(ctx context.Context) (*nats.Msg, error) {
+	began := time.Now()
+	retries := func(err error) bool { return q.retries(err) || c.restart.explains(err, began) }
+	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
 		msg := &nats.Msg{Subject: q.subject, Data: body, Header: maps.Clone(q.header)}
 		if q.isMinimal {
 			msg.Header = nats.Header{clientwire.HeaderPrefer: {clientwire.PreferMinimal}}

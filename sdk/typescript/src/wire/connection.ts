@@ -47,6 +47,7 @@ export class Connection {
   /** Whether NATS authenticates clients, and may therefore deny subjects. */
   isSecured = false;
   reconnects = 0;
+  #reconnectedAt = -Infinity;
   /** Why the connection has ended for good. */
   endError: WaybillError | undefined;
 
@@ -211,8 +212,18 @@ export class Connection {
       nc = await this.#reconnect(/authentication revoked/i.test(cause));
       if (!nc) return;
       this.reconnects++;
+      this.#reconnectedAt = performance.now();
       this.log.info("reconnected to the mesh", { server: this.#address });
     }
+  }
+
+  /**
+   * Reports whether the restart of a single node may explain why no service has received a request that was first sent
+   * at began. The node stops its services up to 2 s before NATS, and starts them after it.
+   */
+  mayBeRestarting(began: number): boolean {
+    const now = performance.now();
+    return now - began < 2000 || now - this.#reconnectedAt < 10_000;
   }
 
   /** Uses nc until it is closed, and returns the cause. */
