@@ -93,12 +93,14 @@ type messageCmd struct {
 }
 
 type meshCmd struct {
-	Stats     statsCmd     `cmd:"" help:"Show the running services and message statistics."`
-	Ready     readyCmd     `cmd:"" help:"Check whether the mesh or one node is ready."`
-	Diagnose  diagnoseCmd  `cmd:"" help:"Send test messages to check delivery."`
-	Reconcile reconcileCmd `cmd:"" help:"Detect loss by comparing counters with stored messages."`
-	Audit     auditCmd     `cmd:"" help:"List administrative changes, newest first."`
-	Upgrade   upgradeCmd   `cmd:"" help:"Show the running versions and finalize an upgrade."`
+	Stats     statsCmd      `cmd:"" help:"Show the running services and message statistics."`
+	Ready     readyCmd      `cmd:"" help:"Check whether the mesh or one node is ready."`
+	Diagnose  diagnoseCmd   `cmd:"" help:"Send test messages to check delivery."`
+	Reconcile reconcileCmd  `cmd:"" help:"Detect loss by comparing counters with stored messages."`
+	Audit     auditCmd      `cmd:"" help:"List administrative changes, newest first."`
+	Blob      blobCmd       `cmd:"" help:"Clean up the blob store of large values."`
+	Resume    meshResumeCmd `cmd:"" help:"End the pause of a mesh that was restored from a backup."`
+	Upgrade   upgradeCmd    `cmd:"" help:"Show the running versions and finalize an upgrade."`
 }
 
 // newParser returns the command-line parser, which stores the parsed values in c.
