@@ -39,11 +39,12 @@ import (
 
 // Mesh is a running mesh.
 type Mesh struct {
-	o       Options
-	nats    *natsserver.Server
-	gateway *gateway.Service
-	routing *router.Service
-	tls     *certs.Reloader // nil without TLS
+	o         Options
+	nats      *natsserver.Server
+	gateway   *gateway.Service
+	routing   *router.Service
+	registrar *registry.Service
+	tls       *certs.Reloader // nil without TLS
 	// inMemory reports whether messages are stored only in memory.
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
@@ -140,11 +141,17 @@ func (m *Mesh) start(ctx context.Context) error {
 		name string
 		make func() (daemon.Service, error)
 	}{
-		{"retry", m.retry}, {"dlq", m.dlq}, {"router", m.router}, {"gateway", m.http},
+		{"retry", m.retry}, {"dlq", m.dlq}, {"router", m.router},
 	} {
 		if err := m.startService(ctx, next.name, next.make); err != nil {
 			return err
 		}
+	}
+	if !m.nats.IsClustered() { // no other router could confirm the registry's last requests, so it stops before this one
+		m.services.Add("registry requests", m.registrar.Stop)
+	}
+	if err := m.startService(ctx, "gateway", m.http); err != nil {
+		return err
 	}
 	m.services.Add("deliveries", m.routing.Drain) // before the gateway stops, so that it still accepts publishes
 	return m.awaitReady(ctx)
@@ -326,11 +333,13 @@ func (m *Mesh) localServer() lease.LocalServer {
 // restarted mesh reclaims its leases immediately.
 
 func (m *Mesh) registry() (daemon.Service, error) {
-	return registry.New(registry.Options{
+	s, err := registry.New(registry.Options{
 		Mesh: m.InProcess(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
 		AuditRetention: m.o.AuditRetention,
 	})
+	m.registrar = s
+	return s, err
 }
 
 // shardOptions returns the options of the retry and dlq services.

@@ -106,6 +106,7 @@ var samples = map[string]struct {
 	wire.OpUserLimits.Subject:      {wire.UserLimitsRequest{Name: "u", Limits: wire.Limits{"workers": 10, "queues": 0}}, wire.User{}, "user=u limits=queues:0,workers:10", ""},
 	wire.OpUserRemove.Subject:      {wire.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
 	wire.OpUpgradeFinalize.Subject: {wire.FinalizeRequest{}, wire.FinalizeReply{PreviousLevel: 1, Level: 2}, "format=mesh", "previous_level=1 level=2"},
+	wire.OpMeshResume.Subject:      {wire.MeshResumeRequest{}, wire.MeshResumeReply{Changed: true}, "all=true", "changed=true"},
 	wire.OpClusterRemove.Subject:   {wire.NodeRemoveRequest{Node: "u"}, protocol.Empty{}, "node=u", ""},
 	wire.SubjectBackupBegin:        {wire.BackupRequest{}, protocol.Empty{}, "all=true", ""},
 }

@@ -18,7 +18,8 @@ type restartLoad struct {
 	sent []int
 }
 
-// sendRound publishes a message whose handler emits a follow-up, enqueues a job, and requests a status.
+// sendRound publishes a message whose handler emits a follow-up, enqueues a job, and sends requests to the router and
+// the registry.
 func (l *restartLoad) sendRound() {
 	name := fmt.Sprint("load-", len(l.sent))
 	parent := instruction{Do: "sleep", Name: name, DelayMs: 20, Emit: encode([]object{{"route": "next", "data": ok(name + "-next")}})}
@@ -26,6 +27,7 @@ func (l *restartLoad) sendRound() {
 		l.send("publish", object{"to": queue("load", "first"), "data": parent.String()}),
 		l.send("publish", object{"to": object{"queue": "default", "namespace": "default", "function": "job"}, "data": ok(name + "-job")}),
 		l.send("status", object{"execution": "load"}),
+		l.send("define", object{"queue": "mails", "options": object{"max_retries": 2}}),
 	)
 }
 

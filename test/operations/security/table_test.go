@@ -71,7 +71,7 @@ var endpoints = map[audience][]string{
 	admins: {
 		"wb.v1.registry.config.change", "wb.v1.registry.backup.begin", "wb.v1.registry.backup.read", "wb.v1.cluster.remove",
 		"wb.v1.registry.users", "wb.v1.registry.user.add", "wb.v1.registry.user.rotate", "wb.v1.registry.user.remove",
-		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize",
+		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize", "wb.v1.registry.resume",
 	},
 	internal: {
 		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",

@@ -107,7 +107,7 @@ var outageQueries = map[string]string{
 
 // notQueries matches the commands that change or wait for something, or that need no mesh.
 var notQueries = regexp.MustCompile(`^(up|init|nats|demo|pub .*|work|observe|call|relay|backup|restore|` +
-	`config (check|diff|apply|rollback|schema)|user (limits|permissions)|mesh (diagnose|upgrade finalize)|cluster verify|` +
+	`config (check|diff|apply|rollback|schema)|user (limits|permissions)|mesh (blob referenced|diagnose|upgrade finalize)|cluster verify|` +
 	`broker (drain|retire|capabilities)|observer match|execution (start|result|skip|signal|rerun|close)|` +
 	`.* (add|cancel|define|discard|edit|expire|pause|prune|purge|redrive|release|remove|resume|rm|rotate|trigger|wait))$`)
 

@@ -102,12 +102,15 @@ export async function requestService<T>(
   const repeatMs = repeats ? holdMs + repeatIntervalMs : Infinity;
   const data = typeof body === "string" ? body : JSON.stringify(body);
   const request = { subject, data, action, repeatMs, ...(headers && { headers }) };
-  for (;;) {
+  for (const began = performance.now(); ; ) {
+    let isRestart = false;
     try {
-      return decodeReply<T>(await exchange(connection, request, limit), subject);
+      const reply = await exchange(connection, request, limit);
+      isRestart = isNoResponders(reply) && connection.mayBeRestarting(began);
+      return decodeReply<T>(reply, subject);
     } catch (error) {
       const hasTime = limit.deadline - performance.now() > 2 * retryDelayMs;
-      if (!repeats || !isTransient(error) || !hasTime || connection.endError) throw error;
+      if (!(repeats || isRestart) || !isTransient(error) || !hasTime || connection.endError) throw error;
     }
     await sleep(retryDelayMs, limit.signal);
   }
