@@ -345,6 +345,20 @@ tests:
       - eval_time: 26m
         alertname: WaybillDeadLetters
         exp_alerts: []
+  - name: WaybillRestorePaused fires once for two gateways
+    interval: 1m
+    input_series:
+      - {series: 'waybill_restore_paused{instance="a", service="registry"}', values: '1x10'}
+      - {series: 'waybill_restore_paused{instance="b", service="registry"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: WaybillRestorePaused
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: 'The mesh was restored from a backup and is paused.'
+              description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume`.'
+              runbook: docs/how-to/runbooks.md#waybillrestorepaused
   - name: WaybillRunFailed fires once for two gateways
     interval: 1m
     input_series:

@@ -27,6 +27,14 @@ groups:
           summary: 'At least one {{ $labels.service }} instance is not ready.'
           description: '/readyz and `waybill mesh stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
           runbook: docs/how-to/runbooks.md#waybillservicenotready
+      - alert: WaybillRestorePaused
+        expr: 'max without (instance, pod, service) (waybill_restore_paused) > 0'
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The mesh was restored from a backup and is paused.'
+          description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume`.'
+          runbook: docs/how-to/runbooks.md#waybillrestorepaused
       - alert: WaybillReplicaUnhealthy
         expr: 'min by (node) (waybill_cluster_replica_current or waybill_cluster_node_online) == 0'
         for: 5m

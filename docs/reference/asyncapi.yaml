@@ -1200,6 +1200,7 @@ components:
         time_ms: {type: integer, description: "The router's clock, in Unix milliseconds."}
         outage: {type: string, description: "Why the router cannot store messages. Absent while it can."}
         frames: {type: boolean, description: "Whether every router accepts publish frames, which batch publishes."}
+        chains: {type: boolean, description: "Whether every router accepts chained publishes, which stop at their first failure."}
 
     RevalidateRequest:
       type: object

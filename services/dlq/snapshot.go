@@ -10,12 +10,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// snapshotFeature has the first format level at which every instance accepts a request with a snapshot.
-const snapshotFeature = format.Labels
 
 // snapshot identifies the dead letters that matched a selector at one time. The client keeps it between a dry run and the
 // start of the task. It needs no signature, because it can only narrow the task's selector.

@@ -52,7 +52,7 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if q.DryRun {
 			r.Task.Refused = selected.Skipped
 		}
-		if q.DryRun && k.s.host.Require(snapshotFeature) == nil {
+		if q.DryRun && k.s.host.Require(format.TaskSnapshots) == nil {
 			r.Task.Snapshot = selected.String()
 		}
 		return k.s.startTask(ctx, &r, q.DryRun)

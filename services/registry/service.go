@@ -203,6 +203,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		CheckUndeclared: s.declared.Schedules.CheckUndeclared,
 	}
 	s.cron = schedules.NewRunner(bucket, schedules.ShardPublisher{Conn: nc}, s.log)
+	s.cron.Gate = s.gate
 	s.connectDeclarations(bucket)
 	return nil
 }

@@ -57,4 +57,4 @@ gate-sdks:
 	$(GATETEST) -parallel 1 ./test/api/polyglot -run 'TestPublish_AppliesOptions|TestPublishMany|TestWorker_ReportsOutcomes|TestTopic|TestFunction'
 
 gate-console:
-	$(GATETEST) -parallel 1 ./test/operations/console -run 'TestDrill|TestHostileMessages|TestLogin'
+	$(GATETEST) -parallel 1 ./test/operations/console -run 'TestDrill|TestHostileMessages|TestLogin|TestConsistency'

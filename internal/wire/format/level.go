@@ -31,6 +31,7 @@ const (
 	DeclaredSchedules   Feature = "declared-schedules"
 	ScheduleControls    Feature = "schedule-controls"
 	SaltedTicks         Feature = "salted-ticks"
+	TaskSnapshots       Feature = "task-snapshots"
 	MetricsRole         Feature = "metrics-role"
 )
 
@@ -39,7 +40,7 @@ var features = []Requirement{
 	{SignalQueues, 7, "Each wait takes one signal, and signals can have ids"},
 	{HeldEndings, 7, "An on_end job waits until its run's handlers have stopped"},
 	{LateFollowUps, 7, "A follow-up that is emitted after its handler has returned becomes a failed item"},
-	{OrderedInput, 7, "A close does not overtake the input of its run"},
+	{OrderedInput, 7, "A close does not overtake the input of its run, and a relay pipelines the rows of a group"},
 	{KeptDeclarations, 7, "A queue's declared options apply at once, and an older worker does not revert them"},
 	{UniqueSuccessors, 7, "A unique key keeps a publish that arrives while its handler runs"},
 	{KeptMessages, 7, "A run's messages are written again if their remote broker loses them"},
@@ -52,5 +53,6 @@ var features = []Requirement{
 	{DeclaredSchedules, 7, "An application declares its schedules in its code"},
 	{ScheduleControls, 7, "Operators can pause and trigger a schedule"},
 	{SaltedTicks, 7, "A tick whose run id another application has taken starts its run under another id"},
+	{TaskSnapshots, 7, "A task affects only the dead letters that its dry run has counted"},
 	{MetricsRole, 7, "A user can have the role metrics, which reads only /metrics"},
 }

@@ -52,6 +52,7 @@ var gaugeHelp = map[string]string{
 	"stored_bytes":             "Size of the messages that the service stores, in bytes.",
 	"shards":                   "Shards that the service's instances own.",
 	"queues":                   "Queues that the service stores.",
+	"restore_paused":           "Registries that report the mesh as paused after a restore. Absent otherwise.",
 	"workers":                  "Registered workers, summed over the service's instances.",
 	"subscriptions":            "Registered subscriptions, summed over the service's instances.",
 	"functions":                "Registered functions, summed over the service's instances.",

@@ -32,8 +32,8 @@ await run(async (page) => {
   await logIn(TEAM_TOKEN);
   await expectRuns('shop-daily', 'shop-weekly');
   await inspect(page, 'team-executions');
-  assert.deepEqual(await page.getByRole('navigation', { name: 'Pages' }).getByRole('link').allInnerTexts(), ['Queues', 'Executions', 'Dead letters', 'Tasks']);
-  for (const route of ['executions/shop-daily', 'queues', `queues/${encodeURIComponent('/queue/shop-daily/shop.parse')}`, 'tasks', 'workers', 'dead-letters']) {
+  assert.deepEqual(await page.getByRole('navigation', { name: 'Pages' }).getByRole('link').allInnerTexts(), ['Queues', 'Executions', 'Schedules', 'Dead letters', 'Tasks']);
+  for (const route of ['executions/shop-daily', 'queues', `queues/${encodeURIComponent('/queue/shop-daily/shop.parse')}`, 'tasks', 'schedules', 'workers', 'dead-letters']) {
     await open(page, route); // a refused request would be a console error
     assert.doesNotMatch(await page.locator('body').innerText(), /billing/, route);
   }

@@ -32,7 +32,7 @@ const routes = [
   { path: 'topics', title: 'Topics', symbol: 'topics', key: 't', list: topicsPage },
   { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage, item: executionPage, perApplication: true },
   { path: 'delayed', title: 'Delayed', symbol: 'clock', key: 'l', list: delayedPage },
-  { path: 'schedules', title: 'Schedules', symbol: 'calendar', key: 's', list: schedulesPage },
+  { path: 'schedules', title: 'Schedules', symbol: 'calendar', key: 's', list: schedulesPage, perApplication: true },
   { path: 'dead-letters', title: 'Dead letters', symbol: 'warning', key: 'd', group: 'Recovery', list: deadLettersPage, item: deadLetterPage, perApplication: true },
   { path: 'tasks', title: 'Tasks', symbol: 'tasks', key: 'r', list: tasksPage, item: taskPage, perApplication: true },
   { path: 'workers', title: 'Workers', symbol: 'workers', key: 'w', group: 'System', list: workersPage },
