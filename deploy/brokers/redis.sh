@@ -50,8 +50,8 @@ install_server() {
 
 serve() {
 	rm -f "$dir/log"
-	printf '%s\n' "${BROKER_CONFIG:-}" >"$dir/redis.conf"
-	"$(programs)/redis-server" "$dir/redis.conf" --port "$port" --bind 127.0.0.1 --dir "$dir" --save '' --appendonly no >>"$dir/log" 2>&1 &
+	printf '%s\n' 'save ""' 'appendonly no' "${BROKER_CONFIG:-}" >"$dir/redis.conf"
+	"$(programs)/redis-server" "$dir/redis.conf" --port "$port" --bind 127.0.0.1 --dir "$dir" >>"$dir/log" 2>&1 &
 	children+=($!)
 	echo $! >"$dir/server.pid"
 }
