@@ -25,10 +25,14 @@ from pydantic import AfterValidator, BaseModel, Field
 
 import waybill
 from waybill import testing
-from waybill._application import _codec, _pydantic
+from waybill._application import _codec, _exact_types, _pydantic
 from waybill._wire._errors import Incompatible
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
+
+
+def setUpModule():
+    unittest.enterModuleContext(mock.patch.object(_pydantic, "_MAX_DECODED_BYTES", 0))  # as for large values
 
 
 class Box[T](BaseModel):
@@ -414,6 +418,74 @@ class UnsetFieldsTest(unittest.TestCase):
                 self.assertEqual(json.loads(echo.message("E", value).data), {"v": want})
                 self.assertEqual(testing.call(echo, value).result, value)
         self.assertEqual(testing.call(declare_echo(Patch), ann).result.model_dump(exclude_unset=True), form)
+
+
+class Basket(BaseModel):
+    first: Scan
+    others: list[Scan] = []
+    count: int = 0
+
+
+class Doubled:
+    def __set__(self, record, value):
+        record._n = 2 * value
+
+    def __get__(self, record, cls):
+        return getattr(record, "_n", 0)
+
+
+@dataclasses.dataclass
+class Scaled:
+    n: int = Doubled()
+
+
+class ExactTypesTest(unittest.TestCase):
+    def is_proven(self, annotation, value):
+        return _exact_types.compile_check(pydantic.TypeAdapter(annotation).core_schema)(value)
+
+    def test_common_records_need_no_decoding(self):
+        scan = Scan(data=b"")
+        for annotation, value in [
+            (list[Basket], [Basket(first=scan), Basket(first=scan, others=[scan], count=1)]),
+            (dict[str, Page | None], {"a": Page(b""), "b": None}),
+            (list[Sheet], [{"data": b""}]),
+            (Cat, Cat(data=b"")),
+            (Any, [{"a": [1, 1.5, None, True, {"b": "c"}]}, 2**70]),
+            *((type(value), value) for value in (NOON, NOON.date(), UUID(int=1), Decimal("1.50"), 1, 1.5, "a", True)),
+        ]:
+            with self.subTest(annotation=annotation):
+                self.assertTrue(self.is_proven(annotation, value))
+
+    def test_value_that_could_change_or_be_refused_is_not_proven(self):
+        class Trimmed(BaseModel, str_strip_whitespace=True):
+            text: str
+
+        scan, deep = Scan(data=b""), []
+        changed = Basket(first=scan)
+        changed.others.append(scan)
+        for _ in range(220):
+            deep = [deep]
+        for annotation, value in [
+            (Basket, changed),
+            (Basket, Basket.model_construct(first=scan, count="1")),
+            (Basket, Basket.model_construct(_fields_set=set(), first=scan)),
+            (Basket, Basket.model_construct()),
+            (Trimmed, Trimmed.model_construct(text=" a")),
+            (Scaled, Scaled(1)),
+            (Sheet, {}),
+            (Annotated[int, Field(gt=0)], 0),
+            (dict[Annotated[str, Field(max_length=1)], int], {"ab": 1}),
+            (Literal["a"], "b"),
+            (int, True),
+            (list[int], [10**5000, -(10**5000)]),
+            (list[float], [math.inf, -math.inf]),
+            (Decimal, Decimal("NaN")),
+            (date, NOON),
+            (Any, ["a", 10**5000]),
+            (Any, deep),
+        ]:
+            with self.subTest(annotation=annotation):
+                self.assertFalse(self.is_proven(annotation, value))
 
 
 class HandleTest(unittest.TestCase):

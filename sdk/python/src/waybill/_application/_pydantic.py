@@ -16,12 +16,14 @@ from typing import Any, Literal, NamedTuple
 import pydantic
 from pydantic.fields import FieldInfo
 
+from waybill._application._exact_types import compile_check
 from waybill._application._traits import Traits
 from waybill._application._values import SCALARS, FieldError, check_equal, is_flat, parts_of
 from waybill._wire._concurrency import log
 
 _MAX_FAULTS = 5
 _MAX_PATH_STEPS = 16
+_MAX_DECODED_BYTES = 2 << 10  # of a value whose copy costs less than a check of its types
 _EMPTY_FACTORIES = list, dict, set, frozenset, tuple, str
 
 # The errors whose own text can quote the payload, or does not name the cause.
@@ -46,6 +48,7 @@ class Converter:
         self._validators = validators
         self._dump = functools.partial(dump, by_alias=True, round_trip=True, warnings=False)
         self._traits = Traits(adapter.core_schema) if _supports_exact() else None
+        self._has_exact_types = compile_check(adapter.core_schema)
         fields = (
             [field for model in self._traits.models for field in model.model_fields.values()] if self._traits else []
         )
@@ -53,7 +56,7 @@ class Converter:
         self._omits_some_defaults, self._omits_all_defaults = True in omissions, omissions == {True}
 
     def encode_if_equal(self, value: Any) -> bytes | None:
-        """Return the output of `encode` if `==` proves that it arrives equal. Otherwise `check_equal` must decide."""
+        """Return the output of `encode` if its types or `==` prove that it arrives equal. See `check_equal`."""
         if not self._traits or not self._traits.has_exact_equality():
             return None
         with contextlib.suppress(Exception):
@@ -61,7 +64,7 @@ class Converter:
                 data = self._dump(value, exclude=_unset_fields(value, only_none=False))
             else:
                 data = self._dump(value, exclude_unset=self._omits_all_defaults)
-            if value == self.decode(data):
+            if (len(data) > _MAX_DECODED_BYTES and self._has_exact_types(value)) or value == self.decode(data):
                 return data
         return None
 
