@@ -57,3 +57,46 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
             await asyncio.wait_for(link.ping(), 60)
             for expected in b"SUB in 1 PUB out 3 one PUB out 3 two PING".split(), ({"A": "b"}, b"hi"), "out":
                 self.assertEqual(await asyncio.wait_for(events.get(), 60), expected)
+
+    async def open_link(self, then):
+        """Return a link to a server that calls `then` after the login."""
+
+        async def serve(reader, writer):
+            writer.write(b"INFO {}\r\n")
+            for _ in range(2):
+                await reader.readuntil(b"PING\r\n")
+                writer.write(b"PONG\r\n")
+            await then(reader, writer)
+            await reader.read()
+            writer.close()
+
+        server = await self.enterAsyncContext(await asyncio.start_server(serve, "127.0.0.1", 0))
+        link = Link(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", print)
+        await link.open({})
+        self.addAsyncCleanup(link.abort)
+        return link
+
+    async def test_early_write_keeps_order_and_repeats_nothing(self):
+        received = asyncio.Queue()
+
+        async def record(reader, writer):
+            received.put_nowait((await reader.readuntil(b"three")).split())
+
+        link = await self.open_link(record)
+        link.send("out", b"one", "", None)
+        link.send("out", b"two", "", None)
+        link.write_now()
+        self.assertEqual(link.pending_data_size, 0)
+        link.send("out", b"three", "", None)
+        self.assertEqual(
+            await asyncio.wait_for(received.get(), 60), b"PUB out 3 one PUB out 3 two PUB out 5 three".split()
+        )
+
+    async def test_protocol_error_ends_link(self):
+        async def babble(reader, writer):
+            await reader.readuntil(b"one")
+            writer.write(b"NONSENSE\r\n")
+
+        link = await self.open_link(babble)
+        link.send("out", b"one", "", None)
+        self.assertEqual((await link.lost.wait(60), link.is_usable), (True, False))

@@ -136,6 +136,8 @@ class Publisher:
         for items in (batch.items,) if len(batch.items) == 1 else _by_destination(batch.items):
             self._pipelines.add(pipeline := Pipeline(self, batch, items, now))
             pipeline.advance(now)
+        if len(self.pending) == 1:  # it is not part of a burst
+            self.connection.write_now()
         if not self._busy.is_set:
             self._busy.set()
 

@@ -148,6 +148,11 @@ class Connection:
         link.send(subject, data, reply, headers)
         return True
 
+    def write_now(self) -> None:
+        """Write the sent messages without waiting for others that could share the system call."""
+        if link := self._link:
+            link.write_now()
+
     def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> None:
         self._receivers[subject] = queue, receiver
         if self._link and self._link.is_connected:

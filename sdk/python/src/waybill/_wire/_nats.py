@@ -148,11 +148,27 @@ class Link(nats.aio.client.Client):
                 # A second INFO follows the login. It has the account's max_payload, and repeats the addresses that the
                 # library discards if they precede the TLS handshake.
                 await asyncio.wait_for(self.ping(), _DIAL_TIMEOUT)
+                self._parse_on_arrival()
         except BaseException as error:
             await self.abort()
             if isinstance(error, Exception):
                 raise self._explain(self._last_failure or error) from None
             raise
+
+    def _parse_on_arrival(self) -> None:
+        """Bypass the library's reading task, which costs an iteration of the event loop. It still handles failures."""
+        transport: Any = self._transport
+        reader = transport._io_reader
+
+        def feed(data: bytes) -> None:
+            try:
+                run_inline(self._ps.parse(data))
+            except Exception as error:
+                reader.set_exception(error)
+
+        reader.feed_data, unread = feed, bytes(reader._buffer)
+        reader._buffer.clear()
+        feed(unread)
 
     def _explain(self, error: Exception) -> WaybillError:
         if "authorization violation" in str(error).lower():
@@ -205,8 +221,15 @@ class Link(nats.aio.client.Client):
             self._pending.append(command)
             self._pending_data_size += len(command)
 
+    def write_now(self) -> None:
+        """Write the sent messages, instead of collecting more until the next iteration of the event loop."""
+        transport: Any = self._transport
+        if self._pending and transport and not transport._io_writer.is_closing():
+            pending, self._pending, self._pending_data_size = self._pending, [], 0
+            transport.write(b"".join(pending))
+
     def listen(self, subject: str, queue: str, receiver: Receiver) -> int:
-        """Subscribe, and return the subscription's id. The task that reads the socket calls the receiver."""
+        """Subscribe, and return the subscription's id. The event loop calls the receiver, outside any task."""
         self._sid += 1
         self._receivers[self._sid] = receiver
         run_inline(self._send_subscribe(Subscription(self, self._sid, subject, queue)))
