@@ -42,7 +42,7 @@ class FakeProcess:
         """Return the payload of the next run that starts, or an empty string if all are skipped."""
         self.receive()
         while self.requests:
-            number, start_by, _, delivery, _ = self.requests.pop(0)
+            number, start_by, _, delivery = self.requests.pop(0)
             if not start_by or self.child._may_start_successor(number, start_by):
                 self.shared[_child.NUMBER] = self.running = number
                 self.shared[_child.STARTED_AT] = _child.monotonic()

@@ -22,7 +22,7 @@ from typing import Any, BinaryIO, NamedTuple
 from waybill._application import _background, _setup
 from waybill._application._app import App
 from waybill._application._declared import Declared
-from waybill._client import _signals, _stacks, _tracing
+from waybill._client import _signals, _stacks
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Core
 from waybill._client._interruption import Detector, is_likely
@@ -189,7 +189,7 @@ class _Child:
         return is_next and not self._is_spent and monotonic() < start_by
 
     def _run_next(self, requests: BinaryIO) -> _messages.Reply:
-        number, start_by, label, delivery, trace = _messages.read_request(requests)
+        number, start_by, label, delivery = _messages.read_request(requests)
         if start_by and not self._may_start_successor(number, start_by):
             return number, None, b"", 0, False
         latest, self._current = self._latest, (number, delivery)
@@ -197,7 +197,6 @@ class _Child:
         self._apply_cancellation()
         handler, follow_ups = self._handlers[label], delivery._follow_ups
         delivery._on_progress = self._send_progress
-        _tracing.extract(trace)
         result: bytes | Unencodable | Failure
         try:
             result = self._await(handler._run_async(delivery)) if handler._is_async else handler._run(delivery)

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from time import monotonic
 
-from waybill._client import _tracing
 from waybill._client._executor import Run, Succession
 from waybill._client._interruption import grace_after_exit, is_likely
 from waybill._client._line import Line
@@ -125,8 +124,8 @@ class Process:
         assert isinstance(delivery, Delivery)
         self.backlog.add(sent := Sent(run, context, label, delivery, self._durations[label], succession))
         argument._process, is_writing = self, bool(self._unsent)
-        start_by, trace = succession.start_by if succession else 0, context.run(_tracing.propagate, {})
-        self._unsent += _messages.encode_request(sent.number, start_by, label, delivery, trace)
+        start_by = succession.start_by if succession else 0
+        self._unsent += context.run(_messages.encode_request, sent.number, start_by, label, delivery)
         if is_writing:
             return True
         if succession:
