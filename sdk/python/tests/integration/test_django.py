@@ -19,6 +19,7 @@ from django.test import override_settings
 from django.utils import timezone
 
 import waybill.django
+from waybill.django import _handler
 
 QUEUE_OPTIONS = {
     "slow": {"queue_concurrency": 1, "max_retries": 2, "backoff": 0.01, "incompatible_grace": 0.05},
@@ -73,6 +74,11 @@ class Color(models.TextChoices):
 def convert(kind, value=None):
     order.append(value)
     return {"tuple": (1, (2, b"x")), "keys": {1: Color.RED}, "time": timezone.now()}[kind]
+
+
+@task
+def pop(items):
+    return items.pop()
 
 
 @task(priority=2)
@@ -145,6 +151,33 @@ def test_results(waybill_mesh):
     for id in "nonsense", "A" * 22 + result.id[22:], result.id + "x", result.id + " *":
         pytest.raises(TaskResultDoesNotExist, add.get_result, id)
         pytest.raises(TaskResultDoesNotExist, default_task_backend.cancel, id)
+
+
+def test_result_has_arguments_as_they_were_enqueued(waybill_mesh):
+    items = [{"n": n} for n in range(500)]
+    enqueued, want = pop.enqueue(items), [items.copy()]
+    items.clear()
+    waybill_mesh.serve(waybill.django.app)
+    assert enqueued.args == want
+    result = finished(enqueued)
+    assert (result.return_value, result.args) == ({"n": 499}, want)
+
+
+def test_signals_are_omitted_only_if_they_have_no_effect(waybill_mesh, caplog):
+    def record(task_result, **_):
+        order.append(task_result.return_value)
+
+    waybill_mesh.serve(waybill.django.app)
+    caplog.set_level(logging.WARNING, "django.tasks")
+    finished(pop.enqueue([1])), finished(convert.enqueue("time"))
+    assert not _handler._is_observed()
+    signals.task_finished.connect(record)
+    finished(pop.enqueue([2]))
+    signals.task_finished.disconnect(record)
+    caplog.set_level(logging.INFO, "django.tasks")
+    finished(pop.enqueue([3]))
+    states = [record.args[-1] for record in caplog.records if record.name == "django.tasks"]
+    assert (states, order) == (["FAILED", "RUNNING", "SUCCESSFUL"], [None, 2])
 
 
 def test_failures(waybill_mesh):

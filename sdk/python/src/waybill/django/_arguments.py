@@ -6,6 +6,7 @@ enqueue the task. The optional member `*` holds the details that restore Django'
 
 from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
+import contextlib
 import dataclasses
 import functools
 import inspect
@@ -34,6 +35,8 @@ class Arguments:
     """Default values that only the mesh reads."""
     queue: str | None = None
     priority: int | None = None
+    payload: bytes = b"{}"
+    """The JSON that a worker has received."""
 
     def named(self) -> dict[str, Any]:
         """Return the values that have a name."""
@@ -127,15 +130,23 @@ class Signature:
         return True
 
 
-def through_json(value: object) -> Any:
-    """Return a normalized value as JSON restores it: an enumeration's member as its value, and each key as a string."""
-    return value if type(value) in _UNCHANGED_TYPES else json.loads(json.dumps(value))
+def json_forms(value: object) -> tuple[Any, Any]:
+    """Return what `normalize_json` makes of a value, and a copy as JSON restores it. Raises TypeError or ValueError.
+
+    The copy has an enumeration's member as its value, and each key as a string.
+    """
+    if type(value) in _UNCHANGED_TYPES:
+        return value, value
+    with contextlib.suppress(TypeError, ValueError):
+        if (plain := json.loads(json.dumps(value))) == value:  # `normalize_json` is several times slower
+            return value, plain
+    normalized = normalize_json(value)
+    return normalized, json.loads(json.dumps(normalized))
 
 
 def _normalize(name: str, value: object) -> Any:
     try:
-        normalized = normalize_json(value)
-        plain = through_json(normalized)
+        normalized, plain = json_forms(value)
     except (TypeError, ValueError) as error:
         raise TypeError(f"{name}: {error}") from error
     return plain if plain == normalized else normalized  # the codec refuses a value that would change

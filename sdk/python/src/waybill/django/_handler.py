@@ -2,18 +2,21 @@
 
 from __future__ import annotations  # Task and TaskResult are generic only in django-stubs
 
+import codecs
 import contextlib
+import functools
 import inspect
+import logging
 import traceback
+import weakref
 from collections.abc import Iterator
 from typing import Any, Self
 
 from asgiref.sync import sync_to_async
 from django import db
-from django.tasks import TaskResultStatus, task_backends
+from django.tasks import TaskResultStatus, signals, task_backends
 from django.tasks.base import Task, TaskContext, TaskError
 from django.tasks.signals import task_finished, task_started
-from django.utils.json import normalize_json
 from django.utils.timezone import now
 
 from waybill._application._app import TEST_URLS, App
@@ -22,11 +25,27 @@ from waybill._application._job import JobHandler
 from waybill._application._scope import current_delivery
 from waybill._client._consumer import MAX_RESULT_BYTES, Unencodable
 from waybill._wire._errors import CLASS_PATH, IS_FINAL, Reject, Snooze, check_returned
-from waybill.django._arguments import Arguments, Signature, through_json
-from waybill.django._results import Reference
+from waybill.django._arguments import Arguments, Signature, json_forms
+from waybill.django._results import Reference, Result
 
 PAYLOAD = dict[str, Any]
 """The annotation of every payload and result. Django permits only JSON values, whatever a task's annotations are."""
+
+_LOGGER = logging.getLogger("django.tasks")
+
+
+def _registrations(signal: Any, receiver: str) -> list[object]:
+    """Return the entries of one of Django's own receivers, or none if this version of Django stores them otherwise."""
+    reference = weakref.ref(getattr(signals, receiver, _registrations))
+    return [entry for entry in signal.receivers if isinstance(entry, tuple) and reference in entry]
+
+
+_LOG_RECEIVERS = _registrations(task_started, "log_task_started"), _registrations(task_finished, "log_task_finished")
+
+
+def _is_observed() -> bool:
+    """Report whether the signals of a successful attempt have any effect. They cost more than a short task."""
+    return (task_started.receivers, task_finished.receivers) != _LOG_RECEIVERS or _LOGGER.isEnabledFor(logging.INFO)
 
 
 @contextlib.contextmanager
@@ -73,13 +92,21 @@ class TaskHandler(JobHandler[..., Any, Any]):
         return PAYLOAD, PAYLOAD
 
     def _decode(self, data: bytes) -> Any:
-        return {"arguments": self._parameters.match(Arguments.from_payload(super()._decode(data)))}
+        arguments = Arguments.from_payload(payload := super()._decode(data))
+        if payload:  # a schedule can have no data
+            arguments.payload = data.removeprefix(codecs.BOM_UTF8)
+        return {"arguments": self._parameters.match(arguments)}
 
     def _encode_result(self, result: Any) -> bytes | Unencodable:
-        data = super()._encode_result(result)
-        if isinstance(data, bytes) and len(data) > MAX_RESULT_BYTES and not self._app._blobs.has_store:
-            return super()._encode_result(result | {"arguments": None})
-        return data
+        """Copy the payload into the result, because the mesh deletes the payload of a task that has succeeded."""
+        if not isinstance(result, dict) or not isinstance(arguments := result.get("arguments"), Arguments):
+            return super()._encode_result(result)  # middleware has replaced it
+        value = result.get("return_value")
+        data = b'{"return_value":null}' if value is None else super()._encode_result({"return_value": value})
+        if isinstance(data, Unencodable):
+            return data
+        whole = b'%b,"arguments":%b}' % (data[:-1], arguments.payload)
+        return whole if len(whole) <= MAX_RESULT_BYTES or self._app._blobs.has_store else data
 
     def _call(self, arguments: Arguments) -> PAYLOAD:
         with _Attempt(self._backend, self._sender, self._task, arguments) as attempt:
@@ -97,16 +124,25 @@ class _Attempt:
     """
 
     def __init__(self, backend: str, sender: type, task: Task[..., Any], arguments: Arguments) -> None:
-        delivery = current_delivery()
-        reference = Reference(backend, task, arguments.queue or task.queue_name, delivery.id)
+        self._backend = backend
         self._sender = sender
+        self._task = task
         self._arguments = arguments
-        self._result = reference.new_result(arguments, delivery.attempt, now())
+        self._delivery = current_delivery()
+        self._started_at = now()
+        self._return_value = None
+
+    @functools.cached_property
+    def _result(self) -> Result:
+        task, arguments, delivery = self._task, self._arguments, self._delivery
+        reference = Reference(self._backend, task, arguments.queue or task.queue_name, delivery.id)
+        result = reference.new_result(arguments, delivery.attempt, self._started_at)
+        result._update(status=TaskResultStatus.RUNNING)
+        return result
 
     def call(self) -> Any:
-        result = self._result
-        context: list[Any] = [TaskContext(task_result=result)] if result.task.takes_context else []
-        return result.task.func(*context, *result.args, **result.kwargs)
+        context: list[Any] = [TaskContext(task_result=self._result)] if self._task.takes_context else []
+        return self._task.func(*context, *self._arguments.args, **self._arguments.kwargs)
 
     def record(self, value: object) -> PAYLOAD:
         """Store the task's return value, and return the job's result."""
@@ -115,34 +151,40 @@ class _Attempt:
             raise Reject("the task has returned a coroutine: declare it, or its decorator, with async def")
         value = check_returned(value)
         try:
-            value = normalize_json(value)
+            self._return_value, plain = json_forms(value)
         except (TypeError, ValueError) as error:
             error.add_note("The task has returned a value that Django cannot store: return only JSON's own types.")
             vars(error)[IS_FINAL] = True  # another attempt would repeat the task's effects, and fail again
             raise
-        self._result._update(_return_value=value)
-        return {"return_value": through_json(value), "arguments": self._arguments.to_payload()}
+        return {"return_value": plain, "arguments": self._arguments}
 
     def __enter__(self) -> Self:
-        self._result._update(status=TaskResultStatus.RUNNING)
-        task_started.send(self._sender, task_result=self._result)
+        if _is_observed():
+            task_started.send(self._sender, task_result=self._result)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
-        if isinstance(error, Snooze):
+        if isinstance(error, Snooze) or not (kind or self._task.takes_context or _is_observed()):
             return
         if kind and error is not None:
             path, text = f"{kind.__module__}.{kind.__qualname__}", "".join(traceback.format_exception(error))
             if not isinstance(error, Reject):  # the mesh keeps only the text of an earlier attempt's error
                 vars(error)[CLASS_PATH] = path.removeprefix("builtins.")
             self._result.errors.append(TaskError(exception_class_path=path, traceback=text))
-        self._result._update(status=TaskResultStatus.FAILED if kind else TaskResultStatus.SUCCESSFUL, finished_at=now())
+        status = TaskResultStatus.FAILED if kind else TaskResultStatus.SUCCESSFUL
+        self._result._update(status=status, finished_at=now(), _return_value=self._return_value)
         task_finished.send_robust(self._sender, task_result=self._result)  # a receiver's error must not repeat the task
 
     async def __aenter__(self) -> Self:
-        await sync_to_async(_check_connections)()
-        return await sync_to_async(self.__enter__)()
+        def enter() -> Self:
+            _check_connections()
+            return self.__enter__()
+
+        return await sync_to_async(enter)()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
-        await sync_to_async(self.__exit__)(kind, error, trace)
-        await sync_to_async(_release_connections)()
+        def leave() -> None:
+            self.__exit__(kind, error, trace)
+            _release_connections()
+
+        await sync_to_async(leave)()

@@ -43,6 +43,9 @@ class Result(TaskResult):  # type: ignore[type-arg]  # generic only in the stubs
 
     __slots__ = ()
 
+    def __post_init__(self) -> None:
+        """Skip Django's conversion of the arguments, which already consist of JSON's own types."""
+
     @property
     def return_value(self) -> Any:
         return check_returned(super().return_value)
