@@ -19,7 +19,7 @@ Schema = Mapping[str, Any]
 _Definitions = dict[str, Schema | Check]  # by reference; each is compiled at its first use
 
 _MAX_DEPTH = 64  # of a value without an annotation; the parser permits 200 levels
-_JSON_TYPES = frozenset((str, int, float, bool, NoneType, list, dict))
+_JSON_TYPES: frozenset[type] = frozenset((str, int, float, bool, NoneType, list, dict))
 _LEAVES = {"str": str, "bool": bool, "none": NoneType, "bytes": bytes, "date": date, "uuid": UUID}
 _EMPTY_FACTORIES = list, dict, str
 

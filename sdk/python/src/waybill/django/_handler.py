@@ -176,11 +176,12 @@ class _Attempt:
         task_finished.send_robust(self._sender, task_result=self._result)  # a receiver's error must not repeat the task
 
     async def __aenter__(self) -> Self:
-        def enter() -> Self:
+        def enter() -> None:
             _check_connections()
-            return self.__enter__()
+            self.__enter__()
 
-        return await sync_to_async(enter)()
+        await sync_to_async(enter)()
+        return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
         def leave() -> None:
