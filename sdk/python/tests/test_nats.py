@@ -76,21 +76,19 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(link.abort)
         return link
 
-    async def test_early_write_keeps_order_and_repeats_nothing(self):
+    async def test_message_that_is_sent_at_once_overtakes_no_other(self):
         received = asyncio.Queue()
 
         async def record(reader, writer):
-            received.put_nowait((await reader.readuntil(b"three")).split())
+            received.put_nowait(await reader.readuntil(b"three"))
 
         link = await self.open_link(record)
-        link.send("out", b"one", "", None)
-        link.send("out", b"two", "", None)
-        link.write_now()
+        link.send("out", b"one", "", None, at_once=True)
         self.assertEqual(link.pending_data_size, 0)
-        link.send("out", b"three", "", None)
-        self.assertEqual(
-            await asyncio.wait_for(received.get(), 60), b"PUB out 3 one PUB out 3 two PUB out 5 three".split()
-        )
+        link.send("out", b"two", "in", {"A": " é\r\nB: c\n"})
+        link.send("out", b"three", "", None, at_once=True)
+        want = "PUB out  3\r\none\r\nHPUB out in 25 28\r\nNATS/1.0\r\nA: é  B: c\r\n\r\ntwo\r\nPUB out  5\r\nthree"
+        self.assertEqual((await asyncio.wait_for(received.get(), 60)).decode(), want)
 
     async def test_protocol_error_ends_link(self):
         async def babble(reader, writer):

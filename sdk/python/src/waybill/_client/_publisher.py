@@ -136,8 +136,6 @@ class Publisher:
         for items in (batch.items,) if len(batch.items) == 1 else _by_destination(batch.items):
             self._pipelines.add(pipeline := Pipeline(self, batch, items, now))
             pipeline.advance(now)
-        if len(self.pending) == 1:  # it is not part of a burst
-            self.connection.write_now()
         if not self._busy.is_set:
             self._busy.set()
 
@@ -268,8 +266,9 @@ class Pipeline:
             f"{self._producer}.{self._sequence}-{self._previous}-{publisher.shards.expiry_ms(now)}."
             f"{item.slot if item.deduplicated else ''}{item.id}{'~' if item.unsampled else ''}"
         )
+        is_alone = len(self._items) == 1 and not publisher.pending  # it would wait in vain for others to share a write
         try:
-            if not publisher.connection.send(subject, item.message.data, reply, item.headers):
+            if not publisher.connection.send(subject, item.message.data, reply, item.headers, is_alone):
                 return False
         except WaybillError as error:
             self.finish(item, error)

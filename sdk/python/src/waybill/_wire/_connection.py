@@ -134,7 +134,9 @@ class Connection:
         if link := self._detach():
             await link.abort()
 
-    def send(self, subject: str, data: bytes, reply: str = "", headers: dict[str, str] | None = None) -> bool:
+    def send(
+        self, subject: str, data: bytes, reply: str = "", headers: dict[str, str] | None = None, at_once: bool = False
+    ) -> bool:
         """Publish a NATS message. Returns False, and never sends the message later, if there is no connection."""
         link = self._link
         if link is None or not link.is_connected:
@@ -145,13 +147,8 @@ class Connection:
                 f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
                 "configure a blob store, or send a reference to the data",
             )
-        link.send(subject, data, reply, headers)
+        link.send(subject, data, reply, headers, at_once)
         return True
-
-    def write_now(self) -> None:
-        """Write the sent messages without waiting for others that could share the system call."""
-        if link := self._link:
-            link.write_now()
 
     def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> None:
         self._receivers[subject] = queue, receiver

@@ -14,7 +14,7 @@ import nats.aio.client
 import nats.errors
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
-from nats.protocol.command import pub_cmd
+from nats.protocol.command import hpub_cmd, pub_cmd
 
 from waybill._wire._concurrency import Flag, log, run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
@@ -52,6 +52,12 @@ def has_ip_address(address: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def _encode_headers(headers: dict[str, str]) -> bytes:
+    """Encode headers with valid names. A line break in a value, such as the text of an error, becomes a space."""
+    lines = [f"{name}: {value.strip().replace('\r', ' ').replace('\n', ' ')}\r\n" for name, value in headers.items()]
+    return f"NATS/1.0\r\n{''.join(lines)}\r\n".encode()
 
 
 class LoginRefused(WaybillError):
@@ -211,22 +217,23 @@ class Link(nats.aio.client.Client):
     def requires_login(self) -> bool:
         return bool(self._server_info.get("auth_required"))
 
-    def send(self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None) -> None:
-        """Publish a message. The caller must have checked the connection and the message's size."""
-        self.silence.has_written = True
-        if headers or self._flush_queue is None or self._flush_queue.empty():
-            run_inline(self.publish(subject, data, reply, headers or None))
-        else:  # a write is already scheduled, so the library's three coroutines would only append to its buffer
-            command = pub_cmd(subject, reply, data)
-            self._pending.append(command)
-            self._pending_data_size += len(command)
+    def send(
+        self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None, at_once: bool = False
+    ) -> None:
+        """Publish a message. The caller must have checked the connection and the message's size.
 
-    def write_now(self) -> None:
-        """Write the sent messages, instead of collecting more until the next iteration of the event loop."""
+        The messages of one iteration of the event loop share a system call, unless `at_once` is set.
+        """
+        self.silence.has_written = True
         transport: Any = self._transport
-        if self._pending and transport and not transport._io_writer.is_closing():
-            pending, self._pending, self._pending_data_size = self._pending, [], 0
-            transport.write(b"".join(pending))
+        command = hpub_cmd(subject, reply, _encode_headers(headers), data) if headers else pub_cmd(subject, reply, data)
+        if at_once and not self._pending and transport and not transport._io_writer.is_closing():
+            transport.write(command)
+            return
+        self._pending.append(command)
+        self._pending_data_size += len(command)
+        if self._flush_queue is not None and self._flush_queue.empty():  # otherwise a write is already scheduled
+            run_inline(self._flush_pending())
 
     def listen(self, subject: str, queue: str, receiver: Receiver) -> int:
         """Subscribe, and return the subscription's id. The event loop calls the receiver, outside any task."""
