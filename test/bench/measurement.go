@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/waybill-mq/waybill/test/bench/delay"
 )
 
 // measurement is one run of one scenario on one system.
@@ -65,12 +67,12 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 		url = m.server.url
 	}
 	if sc.roundTrip > 0 {
-		proxy, err := startDelayProxy(ctx, url, sc.roundTrip)
+		proxy, err := delay.Start(ctx, url, sc.roundTrip)
 		if err != nil {
 			return nil, costs, err
 		}
-		defer proxy.stop()
-		url = proxy.url()
+		defer proxy.Stop()
+		url = proxy.URL()
 	}
 	if sys.secured {
 		m.broker, err = connectMeshAs(ctx, url, loginsIn(m.server.dir))

@@ -1,81 +1,104 @@
 //go:build integration
 
-// Package celery_test compares the Python worker command with Celery on Redis (`make bench-celery`), and with its own
-// --in-process mode (`make bench-python`).
-package celery_test
+// Package python_test compares the Python SDK with Dramatiq, taskiq, Celery and Pydantic, and each of its features with
+// plain jobs. Run it with `make bench-python` and `make bench-celery`.
+package python_test
 
 import (
-	"bytes"
-	"flag"
-	"fmt"
-	"strconv"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"testing"
+	"time"
 
-	"github.com/waybill-mq/waybill/test/brokers/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-var messages = flag.Int("messages", 10_000, "number of handler runs in each measurement")
-
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// BenchmarkCelery runs one round per iteration. Each round measures both systems, whose servers fsync every write.
-func BenchmarkCelery(b *testing.B) {
-	for _, w := range []struct {
-		name   string
-		stages int
-	}{{"jobs", 1}, {"pipeline", 3}} {
-		b.Run(w.name, func(b *testing.B) {
-			var ours, theirs, ratios []float64
-			for b.Loop() {
-				m := harness.Start(b, "--sync", "always")
-				waybill := measure(b, "waybill", w.name, *messages/w.stages, "WAYBILL_NATS="+m.URL)
-				m.Kill()
-				redis := live.StartRedis(b, "appendonly yes", "appendfsync always")
-				celery := measure(b, "celery", w.name, *messages/w.stages, "REDIS_URL="+redis.URL())
-				ours, theirs, ratios = append(ours, waybill), append(theirs, celery), append(ratios, waybill/celery)
-			}
-			b.ReportMetric(0, "ns/op")
-			b.ReportMetric(harness.Median(ours), "waybill/s")
-			b.ReportMetric(harness.Median(theirs), "celery/s")
-			b.ReportMetric(harness.Median(ratios), "ratio")
-			b.Log("ratio", harness.Summarize(ratios))
+// BenchmarkJobs measures how fast the default worker finishes a backlog of jobs or Django tasks.
+func BenchmarkJobs(b *testing.B) {
+	compare(b, []side{
+		{"dramatiq", redis, "dramatiq", "jobs", 3000, nil},
+		{"taskiq", redis, "taskiq", "jobs", 3000, nil},
+		{"waybill", mesh, "waybill", "jobs", 12_000, nil},
+		{"django", mesh, "django", "jobs", 9000, nil},
+		{"results", mesh, "waybill", "results", 10_000, nil},
+	}, against("waybill", "dramatiq", "taskiq"), against("django", "results"), against("django", "waybill"))
+}
+
+// BenchmarkQueueOptions measures jobs at a round trip of 2 ms.
+func BenchmarkQueueOptions(b *testing.B) {
+	compare(b, []side{
+		{"plain", distantMesh, "waybill", "jobs", 6000, nil},
+		{"priorities", distantMesh, "waybill", "priorities", 6000, nil},
+		{"unique-keys", distantMesh, "waybill", "unique_keys", 6000, nil},
+		{"rate-limit", distantMesh, "waybill", "rate_limit", 6000, nil},
+	}, against("priorities", "plain"), against("unique-keys", "plain"), against("rate-limit", "plain"))
+}
+
+// BenchmarkTracing measures the jobs of an application with its own tracer provider, whose collector answers in 50 ms.
+func BenchmarkTracing(b *testing.B) {
+	collector := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // the exporter logs a failed request
+		<-time.After(50 * time.Millisecond)
+	}))
+	defer collector.Close()
+	b.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.URL)
+	compare(b, []side{
+		{"default", mesh, "traced", "jobs", 3000, nil},
+		{"in-process", mesh, "traced", "jobs", 3000, []string{"--in-process"}},
+	}, against("default", "in-process"))
+}
+
+// BenchmarkEnqueue measures one caller that waits for each confirmation.
+func BenchmarkEnqueue(b *testing.B) {
+	b.Run("small", func(b *testing.B) {
+		compare(b, []side{
+			{"blocking", mesh, "waybill", "enqueue", 1200, nil},
+			{"taskiq", redis, "taskiq", "enqueue_async", 1200, nil},
+			{"awaited", mesh, "waybill", "enqueue_async", 1200, nil},
+		}, against("blocking", "taskiq"), against("awaited", "taskiq"))
+	})
+	b.Run("64KiB", func(b *testing.B) {
+		compare(b, []side{
+			{"waybill", mesh, "waybill", "enqueue_records", 300, nil},
+			{"dramatiq", redis, "dramatiq", "enqueue_records", 300, nil},
+		}, against("waybill", "dramatiq"))
+	})
+}
+
+// BenchmarkCodec measures encoding and decoding 64 KiB of typed records.
+func BenchmarkCodec(b *testing.B) {
+	for _, records := range []string{"dataclasses", "models", "orders"} {
+		b.Run(records, func(b *testing.B) {
+			compare(b, []side{
+				{"waybill", nil, "codec", "waybill_" + records, 200, nil},
+				{"pydantic", nil, "codec", "pydantic_" + records, 300, nil},
+			}, against("waybill", "pydantic"))
 		})
 	}
 }
 
-// BenchmarkProcesses runs one round per iteration. Each round measures a fan-out through three empty stages, with the
-// default worker and with --in-process.
+// BenchmarkProcesses measures a fan-out through three empty stages.
 func BenchmarkProcesses(b *testing.B) {
-	fanOut := func(workerFlags ...string) float64 {
-		m := harness.Start(b, "--sync", "always")
-		defer m.Kill()
-		return measure(b, "waybill", "fan-out", *messages/3, "WAYBILL_NATS="+m.URL, workerFlags...)
-	}
-	var pooledRates, localRates, ratios []float64
-	for b.Loop() {
-		pooled, local := fanOut(), fanOut("--in-process", "--concurrency=33")
-		pooledRates, localRates, ratios = append(pooledRates, pooled), append(localRates, local), append(ratios, pooled/local)
-	}
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(harness.Median(pooledRates), "default/s")
-	b.ReportMetric(harness.Median(localRates), "in-process/s")
-	b.ReportMetric(harness.Median(ratios), "ratio")
-	b.Log("ratio", harness.Summarize(ratios))
+	compare(b, []side{
+		{"default", mesh, "waybill", "fan_out", 2000, nil},
+		{"in-process", mesh, "waybill", "fan_out", 2000, []string{"--in-process", "--concurrency=33"}},
+	}, against("default", "in-process"))
 }
 
-// measure returns the items per second with which a system's worker finishes a backlog.
-func measure(b *testing.B, system, workload string, items int, server string, workerFlags ...string) (rate float64) {
-	var log bytes.Buffer
-	cmd := harness.PythonSDKWith(b, []string{"celery[redis]==5.7.0"}, "testdata/driver.py", system, workload, strconv.Itoa(items))
-	cmd.Args = append(cmd.Args, workerFlags...)
-	cmd.Env, cmd.Stderr = append(cmd.Env, server, "BENCH_DIR="+b.TempDir()), &log
-	out, err := cmd.Output()
-	if err == nil {
-		_, err = fmt.Sscan(string(out), &rate)
+// BenchmarkCelery measures jobs and a pipeline of three stages.
+func BenchmarkCelery(b *testing.B) {
+	for _, w := range []struct {
+		name  string
+		items int
+	}{{"jobs", 10_000}, {"pipeline", 3333}} {
+		b.Run(w.name, func(b *testing.B) {
+			compare(b, []side{
+				{"waybill", mesh, "waybill", w.name, w.items, nil},
+				{"celery", redis, "celery", w.name, w.items, nil},
+			}, against("waybill", "celery"))
+		})
 	}
-	if err != nil {
-		b.Fatalf("failed to measure %s on %s: %v\n%s", workload, system, err, &log)
-	}
-	return rate
 }

@@ -1,4 +1,5 @@
-package main
+// Package delay adds a round-trip time to the connections of a benchmark.
+package delay
 
 import (
 	"context"
@@ -9,8 +10,8 @@ import (
 	"time"
 )
 
-// delayProxy adds a round-trip time to the connections to one server. It does not limit their bandwidth.
-type delayProxy struct {
+// Proxy adds a round-trip time to the connections to one server. It does not limit their bandwidth.
+type Proxy struct {
 	target   string
 	oneWay   time.Duration
 	listener net.Listener
@@ -27,12 +28,13 @@ type segment struct {
 // maxSegments limits the segments in transit in one direction of a connection.
 const maxSegments = 4096
 
-func startDelayProxy(ctx context.Context, url string, roundTrip time.Duration) (*delayProxy, error) {
+// Start starts a proxy for the NATS server at url.
+func Start(ctx context.Context, url string, roundTrip time.Duration) (*Proxy, error) {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	p := &delayProxy{target: strings.TrimPrefix(url, "nats://"), oneWay: roundTrip / 2, listener: listener}
+	p := &Proxy{target: strings.TrimPrefix(url, "nats://"), oneWay: roundTrip / 2, listener: listener}
 	ctx, p.cancel = context.WithCancel(ctx)
 	p.running.Go(func() {
 		for {
@@ -46,17 +48,18 @@ func startDelayProxy(ctx context.Context, url string, roundTrip time.Duration) (
 	return p, nil
 }
 
-func (p *delayProxy) url() string { return "nats://" + p.listener.Addr().String() }
+// URL returns the NATS URL that reaches the server through the proxy.
+func (p *Proxy) URL() string { return "nats://" + p.listener.Addr().String() }
 
-// stop closes all connections.
-func (p *delayProxy) stop() {
+// Stop closes all connections.
+func (p *Proxy) Stop() {
 	p.listener.Close()
 	p.cancel()
 	p.running.Wait()
 }
 
 // serve forwards a connection until either side closes it or ctx is done.
-func (p *delayProxy) serve(ctx context.Context, conn net.Conn) {
+func (p *Proxy) serve(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	upstream, err := new(net.Dialer).DialContext(ctx, "tcp", p.target)
 	if err != nil {
@@ -71,7 +74,10 @@ func (p *delayProxy) serve(ctx context.Context, conn net.Conn) {
 		p.running.Go(func() {
 			defer cancel()
 			for s := range segments {
-				_ = sleep(ctx, time.Until(s.due))
+				select {
+				case <-time.After(time.Until(s.due)):
+				case <-ctx.Done():
+				}
 				_, _ = to.Write(s.data) // the other direction's read fails too
 			}
 		})
@@ -79,7 +85,7 @@ func (p *delayProxy) serve(ctx context.Context, conn net.Conn) {
 	<-ctx.Done()
 }
 
-func (p *delayProxy) read(from net.Conn, segments chan<- segment) {
+func (p *Proxy) read(from net.Conn, segments chan<- segment) {
 	defer close(segments)
 	buffer := make([]byte, 256<<10)
 	for {
