@@ -57,3 +57,44 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
             await asyncio.wait_for(link.ping(), 60)
             for expected in b"SUB in 1 PUB out 3 one PUB out 3 two PING".split(), ({"A": "b"}, b"hi"), "out":
                 self.assertEqual(await asyncio.wait_for(events.get(), 60), expected)
+
+    async def open_link(self, then):
+        """Return a link to a server that calls `then` after the login."""
+
+        async def serve(reader, writer):
+            writer.write(b"INFO {}\r\n")
+            for _ in range(2):
+                await reader.readuntil(b"PING\r\n")
+                writer.write(b"PONG\r\n")
+            await then(reader, writer)
+            await reader.read()
+            writer.close()
+
+        server = await self.enterAsyncContext(await asyncio.start_server(serve, "127.0.0.1", 0))
+        link = Link(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", print)
+        await link.open({})
+        self.addAsyncCleanup(link.abort)
+        return link
+
+    async def test_message_that_is_sent_at_once_overtakes_no_other(self):
+        received = asyncio.Queue()
+
+        async def record(reader, writer):
+            received.put_nowait(await reader.readuntil(b"three"))
+
+        link = await self.open_link(record)
+        link.send("out", b"one", "", None, at_once=True)
+        self.assertEqual(link.pending_data_size, 0)
+        link.send("out", b"two", "in", {"A": " é\r\nB: c\n"})
+        link.send("out", b"three", "", None, at_once=True)
+        want = "PUB out  3\r\none\r\nHPUB out in 25 28\r\nNATS/1.0\r\nA: é  B: c\r\n\r\ntwo\r\nPUB out  5\r\nthree"
+        self.assertEqual((await asyncio.wait_for(received.get(), 60)).decode(), want)
+
+    async def test_protocol_error_ends_link(self):
+        async def babble(reader, writer):
+            await reader.readuntil(b"one")
+            writer.write(b"NONSENSE\r\n")
+
+        link = await self.open_link(babble)
+        link.send("out", b"one", "", None)
+        self.assertEqual((await link.lost.wait(60), link.is_usable), (True, False))
