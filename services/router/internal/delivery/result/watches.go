@@ -28,9 +28,10 @@ type watches struct {
 	staged []stagedResult
 }
 
-// stagedResult is zero unless the result is a success with a small output.
 type stagedResult struct {
-	id         protocol.MessageID
+	id protocol.MessageID
+	// isPassed is true for a success with a small output. The following fields are otherwise zero.
+	isPassed   bool
 	output     []byte
 	finishedAt int64
 	meta       message.Meta
@@ -58,20 +59,24 @@ func (w *watches) notify(id protocol.MessageID) {
 
 // stage records the next result that the ledger will commit.
 func (w *watches) stage(output *message.Message, meta *message.Meta) {
-	w.staged = append(w.staged, stagedResult{})
+	r := stagedResult{id: output.ID}
 	if ledger.Counter(meta.FinalState) == ledger.Acknowledged && len(output.Body) <= maxPassedOutput {
-		w.staged[len(w.staged)-1] = stagedResult{output.ID, output.Body, output.PublishedAt, *meta}
+		r.isPassed, r.output, r.finishedAt, r.meta = true, output.Body, output.PublishedAt, *meta
 	}
+	w.staged = append(w.staged, r)
 }
 
-// commit notifies the watchers of the oldest staged result. isKept is false if an earlier success takes precedence.
+// commit notifies the watchers of a committed result. isKept is false if an earlier success takes precedence.
 func (w *watches) commit(id protocol.MessageID, isKept bool) {
-	if r := &w.staged[0]; isKept && r.id == id && w.has(id) {
+	defer w.notify(id)
+	if len(w.staged) == 0 || w.staged[0].id != id {
+		return
+	}
+	if r := &w.staged[0]; isKept && r.isPassed && w.has(id) {
 		status := statusOf(&message.Message{Body: r.output, PublishedAt: r.finishedAt}, &r.meta)
 		for _, x := range w.byID[id] {
 			x.success.Store(&status)
 		}
 	}
 	w.staged[0], w.staged = stagedResult{}, w.staged[1:]
-	w.notify(id)
 }
