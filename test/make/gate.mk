@@ -6,7 +6,11 @@ GATE_STAGES := lint gate-sim gate-race gate-rabbitmq gate-artemis gate-pulsar ga
 
 # -short selects the core conformance cases and limits a fault test to one fault.
 GATETEST = $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -short $(CACHE_LINK)
-RACE_PACKAGES := ./pkg/... ./internal/... $(SERVICES:%=./%/...)
+# The tests of a service's top package run the whole service in one process. The others start goroutines that those tests
+# do not reach. test-race has every package.
+RACE_PACKAGES := $(SERVICES:%=./%) ./services/gateway/internal/httpapi ./services/gateway/internal/webhook \
+	./services/router/broker/remote ./pkg/app ./pkg/client ./internal/nats/mesh ./internal/nats/natsserver \
+	./internal/security/users ./internal/shard/lease ./internal/shard/shardhost ./internal/storage/ledger
 
 .PHONY: gate list-gate $(GATE_STAGES)
 
