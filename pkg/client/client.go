@@ -356,7 +356,7 @@ func (c *Client) request(ctx context.Context, action, subject string, q any) (*n
 		return send(ctx)
 	}
 	if !c.clustered {
-		return c.sendAcrossRestart(ctx, send)
+		return c.restart.sendAcross(ctx, send)
 	}
 	reply, err := repeatRequest(ctx, repeatInterval, isTransient, send)
 	return reply, c.withOutageCause(err)

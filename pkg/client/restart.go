@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -21,9 +21,43 @@ const (
 
 // restartWatch distinguishes the restart of a single node from a missing service. The node stops its services before NATS,
 // and starts them after it. It is safe for concurrent use.
-type restartWatch struct{ reconnected atomic.Pointer[time.Time] }
+type restartWatch struct {
+	mu            sync.Mutex
+	reconnectedAt time.Time
+	inFlight      map[*context.CancelCauseFunc]struct{}
+}
 
-func (w *restartWatch) onReconnect() { w.reconnected.Store(new(time.Now())) }
+// errReconnected ends a request that was sent on an earlier connection.
+var errReconnected = errors.New("the connection was replaced")
+
+func (w *restartWatch) onReconnect() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.reconnectedAt = time.Now()
+	for cancel := range w.inFlight {
+		(*cancel)(errReconnected)
+	}
+}
+
+// send calls request once, and ends that call at a reconnect. It then returns errReconnected.
+func (w *restartWatch) send(ctx context.Context, request func(context.Context) (*nats.Msg, error)) (*nats.Msg, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	w.mu.Lock()
+	if w.inFlight == nil {
+		w.inFlight = map[*context.CancelCauseFunc]struct{}{}
+	}
+	w.inFlight[&cancel] = struct{}{}
+	w.mu.Unlock()
+	reply, err := request(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.inFlight, &cancel)
+	if reply == nil && errors.Is(context.Cause(ctx), errReconnected) {
+		return nil, errReconnected
+	}
+	return reply, err
+}
 
 // explains reports whether a restart may have caused err, the result of a request that was first sent at began. Such a request
 // has had no effect.
@@ -31,15 +65,20 @@ func (w *restartWatch) explains(err error, began time.Time) bool {
 	if e, ok := errors.AsType[*protocol.Error](err); !ok || !strings.HasPrefix(e.Message, noServicePrefix) {
 		return false
 	}
-	at := w.reconnected.Load()
-	return time.Since(began) < stopGrace || at != nil && time.Since(*at) < defaultRequestTimeout
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Since(began) < stopGrace || time.Since(w.reconnectedAt) < defaultRequestTimeout
 }
 
-// sendAcrossRestart calls send, and calls it again while a restart explains its error and ctx leaves time for that.
-func (c *Client) sendAcrossRestart(ctx context.Context, send func(context.Context) (*nats.Msg, error)) (*nats.Msg, error) {
+// sendAcross calls request, which must be idempotent. It calls it again after a reconnect, and while a restart explains its
+// error and ctx leaves time for that.
+func (w *restartWatch) sendAcross(ctx context.Context, request func(context.Context) (*nats.Msg, error)) (*nats.Msg, error) {
 	for began := time.Now(); ; {
-		reply, err := send(ctx)
-		if !c.restart.explains(err, began) {
+		reply, err := w.send(ctx, request)
+		if errors.Is(err, errReconnected) {
+			continue
+		}
+		if !w.explains(err, began) {
 			return reply, err
 		}
 		select {

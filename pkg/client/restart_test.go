@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,5 +28,23 @@ func TestRestartWatch_ExplainsMissingServiceOnlyAroundReconnect(t *testing.T) {
 		check("after a reconnect", true)
 		<-time.After(defaultRequestTimeout)
 		check("long after the reconnect", false)
+	})
+}
+
+func TestRestartWatch_RepeatsRequestThatReconnectHasLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w restartWatch
+		time.AfterFunc(time.Minute, w.onReconnect)
+		began, calls := time.Now(), 0
+		reply, err := w.sendAcross(t.Context(), func(ctx context.Context) (*nats.Msg, error) {
+			if calls++; calls == 1 {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return &nats.Msg{}, nil
+		})
+		if reply == nil || err != nil || calls != 2 || time.Since(began) != time.Minute {
+			t.Errorf("got %v and %v from %d calls after %v, want the reply to a second call at the reconnect", reply, err, calls, time.Since(began))
+		}
 	})
 }

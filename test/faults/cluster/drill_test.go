@@ -73,7 +73,7 @@ func (d *drill) checkPaused(t *testing.T, m *harness.Mesh) {
 	for command, want := range map[string]string{
 		"mesh ready": wire.PausedWarning, "mesh stats": "router", "mesh reconcile": "", "queue ls": "drill/hook", "queue peek drill/expiring": "perishable",
 		"execution ls": "late", "execution show late": "running", "execution input late": "x", "message delayed ls": "drill/delayed",
-		"message ls --state ready": "drill/hook", "message history " + d.dead: "invalid", "dlq ls": "drill/dead", "dlq show " + d.dead: "invalid",
+		"message ls drill/hook --state ready": "drill/hook", "message history " + d.dead: "invalid", "dlq ls": "drill/dead", "dlq show " + d.dead: "invalid",
 		"schedule ls": "tick", "webhook ls": "hook", "task ls": "", "mesh audit": "webhook.set",
 	} {
 		wantOutput(t, runOK(t, m, strings.Fields(command)...), want)
@@ -152,7 +152,7 @@ func TestDrill_ContactsNoBrokerUntilResume(t *testing.T) {
 		`{brokers: {old: {name: rabbitmq, config: {amqp_url: "amqp://%s"}}}, routes: [{pattern: /queue/elsewhere/**, broker: old}]}`, broker.Listener.Addr())))
 	m.Terminate()
 	m.Restart()
-	wantOutput(t, runOK(t, m, "message", "ls", "--state", "ready"), "e/r")
+	wantOutput(t, runOK(t, m, "message", "ls", "e/r", "--state", "ready"), "e/r")
 	wantOutput(t, runOK(t, m, "broker", "ls"), wire.PausedWarning)
 	wantOutput(t, runExpecting(t, m, harness.ExitUnreachable, "pub", "queue", "e/r", "refused"), wire.PausedWarning)
 	if n := connections.Load(); n != 0 {

@@ -60,12 +60,12 @@ func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("e", "r").Dead == 1 })
 	get(t, m.HTTP+"/api/v1/system/reconcile")
 	metrics := get(t, m.HTTP+"/metrics")
-	// This mesh has no TLS, repair, failed run, schedule or earlier scrape. The reference is generated from a scrape that has all.
+	// This mesh has no TLS, repair, restore, failed run, schedule or earlier scrape. The reference is generated from a scrape that has all.
 	reference, err := os.ReadFile(repo.Path("docs/reference/metrics.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	conditional := regexp.MustCompile(`waybill_(certificate|cluster_node_repaired|runs|schedule_last|route_last_dead_letter)_\w+`).FindAllString(string(reference), -1)
+	conditional := regexp.MustCompile(`waybill_(certificate|cluster_node_repaired|restore|runs|schedule_last|route_last_dead_letter)_\w+`).FindAllString(string(reference), -1)
 	metrics += "\n" + strings.Join(conditional, " 0\n") + " 0"
 	expressions := regexp.MustCompile(`(?m)expr: .*$`).FindAllString(string(file), -1)
 	if len(expressions) < 10 {
