@@ -25,7 +25,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-results >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
-	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-python >&2)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-python bench-bullmq bench-relay >&2)
 	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
 
 # The page of benchmarks publishes the output of this target, from one commit.
@@ -36,7 +36,7 @@ bench-comparisons: ## Measure every comparison with another system (45 to 75 min
 	@for broker in rabbitmq artemis pulsar; do \
 		$(MAKE) bench BROKER=$$broker BENCH='--only=pipeline,pipeline-1,first-result,jobs,latency --rounds=3' || exit; \
 	done
-	@$(MAKE) bench-celery bench-bullmq bench-engines bench-sdks
+	@$(MAKE) bench-celery bench-python bench-bullmq bench-engines bench-sdks
 
 bin/bench-peers:
 	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
@@ -49,16 +49,18 @@ bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both 
 
 .PHONY: bench-bullmq
 bench-peers: bench-bullmq
-bench-bullmq: ## Compare only waybill-worker with BullMQ on Redis
-	@$(GOTEST) -tags integration -bench BullMQ ./test/bench/bullmq -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 2000,5x)
+bench-bullmq: ## Compare only the TypeScript SDK with BullMQ on Redis
+	@$(GOTEST) -tags integration -bench BullMQ ./test/bench/bullmq -benchtime $(if $(filter --quick,$(BENCH)),1x -for 500ms,5x)
 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
 	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
 
+PYTHON_BENCH = $(GOTEST) -tags integration ./test/bench/python -benchtime $(if $(filter --quick,$(BENCH)),1x -scale 0.5,5x)
+
 .PHONY: bench-celery
 bench-peers: bench-celery
 bench-celery: ## Compare only the Python worker command with Celery on Redis
-	@$(GOTEST) -tags integration -bench Celery ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x)
+	@$(PYTHON_BENCH) -bench Celery
 
 .PHONY: bench-engines
 bench-peers: bench-engines
@@ -66,8 +68,13 @@ bench-engines: ## Compare only a Python fan-out with Restate and DBOS
 	@$(GOTEST) -tags integration -bench Engines ./test/bench/engines -benchtime $(if $(filter --quick,$(BENCH)),1x -items 200,3x)
 
 .PHONY: bench-python
-bench-python: ## Compare only the default Python worker with --in-process
-	@$(GOTEST) -tags integration -bench Processes ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x -messages 30000)
+bench-peers: bench-python
+bench-python: ## Compare only Python and Django with Dramatiq, taskiq, Pydantic and plain jobs
+	@$(PYTHON_BENCH) -bench 'Jobs|QueueOptions|Tracing|Enqueue|Codec|Processes'
+
+.PHONY: bench-relay
+bench-relay: ## Measure only the relay's grouped rows and starts (needs PostgreSQL)
+	@$(GOTEST) -tags integration -bench Relay ./test/bench/relay -benchtime $(if $(filter --quick,$(BENCH)),1x -rows 5000 -starts 1000,5x)
 
 bench-results: ## Measure only the cost of keeping and looking up results
 	@$(GOTEST) -tags integration -bench Results -benchtime 1x ./test/bench/results -results $(if $(filter --quick,$(BENCH)),100000,1000000)
