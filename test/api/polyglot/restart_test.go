@@ -15,8 +15,12 @@ import (
 type restartLoad struct {
 	*driver
 
-	sent []int
+	sent   []int
+	rounds int
 }
+
+// roundsPerDefinition keeps the definitions below the rate of the registry, which serves them one at a time.
+const roundsPerDefinition = 5
 
 // sendRound publishes a message whose handler emits a follow-up, enqueues a job, and sends requests to the router and
 // the registry.
@@ -27,8 +31,10 @@ func (l *restartLoad) sendRound() {
 		l.send("publish", object{"to": queue("load", "first"), "data": parent.String()}),
 		l.send("publish", object{"to": object{"queue": "default", "namespace": "default", "function": "job"}, "data": ok(name + "-job")}),
 		l.send("status", object{"execution": "load"}),
-		l.send("define", object{"queue": "mails", "options": object{"max_retries": 2}}),
 	)
+	if l.rounds++; l.rounds%roundsPerDefinition == 0 {
+		l.sent = append(l.sent, l.send("define", object{"queue": "mails", "options": object{"max_retries": 2}}))
+	}
 }
 
 // A handler runs throughout the restart. If the shutdown waited for it, the test would time out.
