@@ -136,7 +136,7 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	s.stop.Add("format level", member.Stop)
 	if s.pause.IsPaused() {
-		s.log.Warn(wire.PausedWarning)
+		s.log.Warn("mesh is paused", "reason", wire.PausedWarning)
 	}
 	if err := s.createComponents(ctx, nc); err != nil {
 		return err

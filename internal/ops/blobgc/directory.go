@@ -75,7 +75,8 @@ func (p *Pruned) survey(ctx context.Context, dir string, references References, 
 		switch _, isReferenced := references[e.Name()]; {
 		case err != nil:
 		case isReferenced:
-			if p.Referenced++; !o.DryRun {
+			p.Referenced++
+			if !o.DryRun {
 				err = os.Chtimes(filepath.Join(dir, e.Name()), time.Time{}, time.Now())
 			}
 		case info.ModTime().Before(o.Before):

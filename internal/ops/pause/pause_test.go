@@ -19,7 +19,8 @@ func TestDefer_StartsTaskOnlyWhenPauseEnds(t *testing.T) {
 		go s.Defer(func(context.Context) { started <- "running" })(t.Context())
 		s.Set(true) // as at every read of the mesh record
 		stop()
-		if synctest.Wait(); len(started) > 0 {
+		synctest.Wait()
+		if len(started) > 0 {
 			t.Fatalf("the task %q started during the pause, want none", <-started)
 		}
 		s.Set(false)

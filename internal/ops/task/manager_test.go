@@ -395,7 +395,8 @@ func TestFailures_SlowRecountNeitherBlocksReadsNorRepeats(t *testing.T) {
 		w.after(0, q, wire.TaskCompleted)
 		w.set(func() { w.failed, w.slowCheck = 3, 10*time.Second })
 		began := time.Now()
-		if w.after(time.Second, q, wire.TaskCompleted); time.Since(began) > 2*time.Second {
+		w.after(time.Second, q, wire.TaskCompleted)
+		if time.Since(began) > 2*time.Second {
 			t.Errorf("the read returned after %v, want at most 2s", time.Since(began))
 		}
 		w.after(10*time.Second, q, wire.TaskCompleted)

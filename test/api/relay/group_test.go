@@ -66,7 +66,7 @@ func TestGroup_KeepsOrderAndRefusalAcrossFailoverAndRelayCrash(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer barrier.Rollback(t.Context()) //nolint:errcheck // it has ended unless the test has failed
+	defer barrier.Rollback(t.Context())
 	if _, err := barrier.Exec(t.Context(), `SELECT FROM waybill_outbox WHERE id = $1 FOR UPDATE`, refused-100); err != nil {
 		t.Fatal(err)
 	}

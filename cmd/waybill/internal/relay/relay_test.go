@@ -265,7 +265,8 @@ func TestRelay_StartNeedsOneTransaction(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fake) {
 		f.add("/start/e", "1")
 		f.run(t, time.Millisecond)
-		if f.want(t, "e:1", 0); f.claims != 1 {
+		f.want(t, "e:1", 0)
+		if f.claims != 1 {
 			t.Errorf("got %d transactions, want 1", f.claims)
 		}
 	})

@@ -294,7 +294,7 @@ func (s *Store) list(ctx context.Context, q wire.SchedulesRequest) (wire.Schedul
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	keys, err := s.Bucket.Keys(ctx, allKeys)
-	if err = cmp.Or(q.Applications.Check(), err); err != nil {
+	if err := cmp.Or(q.Applications.Check(), err); err != nil {
 		return page, err
 	}
 	slices.Sort(keys)

@@ -83,7 +83,7 @@ type lookup struct {
 
 // Status serves a Request. It must not be called on the shard's goroutine.
 func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
-	l := &lookup{Finder: f, Request: q, watcher: watcher{changed: make(chan struct{}, 1)}}
+	l := &lookup{Finder: f, Request: q, changed: make(chan struct{}, 1)}
 	defer f.Handle.Post(func() { f.Table.watches.remove(q.MessageID, &l.watcher) })
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
 	mayWait := q.WaitMs > 0
