@@ -37,7 +37,8 @@ func TestRestartWatch_RepeatsRequestThatReconnectHasLost(t *testing.T) {
 		time.AfterFunc(time.Minute, w.onReconnect)
 		began, calls := time.Now(), 0
 		reply, err := w.sendAcross(t.Context(), func(ctx context.Context) (*nats.Msg, error) {
-			if calls++; calls == 1 {
+			calls++
+			if calls == 1 {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}

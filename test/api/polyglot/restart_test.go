@@ -32,7 +32,8 @@ func (l *restartLoad) sendRound() {
 		l.send("publish", object{"to": object{"queue": "default", "namespace": "default", "function": "job"}, "data": ok(name + "-job")}),
 		l.send("status", object{"execution": "load"}),
 	)
-	if l.rounds++; l.rounds%roundsPerDefinition == 0 {
+	l.rounds++
+	if l.rounds%roundsPerDefinition == 0 {
 		l.sent = append(l.sent, l.send("define", object{"queue": "mails", "options": object{"max_retries": 2}}))
 	}
 }

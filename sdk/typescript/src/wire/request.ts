@@ -102,7 +102,8 @@ export async function requestService<T>(
   const repeatMs = repeats ? holdMs + repeatIntervalMs : Infinity;
   const data = typeof body === "string" ? body : JSON.stringify(body);
   const request = { subject, data, action, repeatMs, ...(headers && { headers }) };
-  for (const began = performance.now(); ; ) {
+  const began = performance.now();
+  for (;;) {
     let isRestart = false;
     try {
       const reply = await exchange(connection, request, limit);
