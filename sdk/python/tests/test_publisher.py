@@ -22,7 +22,7 @@ class FakePublisher:
         self.slots = PublishSlots()
         self.pending, self.ids, self.sent = {}, itertools.count(), []
 
-    def send(self, subject, data, reply, headers, at_once):
+    def send(self, subject, data, reply, headers):
         self.sent.append(reply)
         return True
 

@@ -90,7 +90,6 @@ class App:
         self._middleware: list[Middleware] = []
         self._external: dict[str, Declared[..., Any, Any]] = {}
         self._queues = Queues(name)
-        self._destinations: dict[tuple[str, str], Job] = {}  # by queue and function
         self._schedules = _schedules.Schedules(self)
         self._connector = Connector(self._settings)
         self.client = SyncClient(self._connector)
@@ -441,9 +440,7 @@ class App:
 
     def _job_destination(self, queue: str, function: str) -> Job:
         """Return a destination that creates its queue if necessary. Both names include the application's name."""
-        if not (to := self._destinations.get((queue, function))):
-            to = self._destinations[queue, function] = self._attach(Job(queue, self.name, function), queue)
-        return to
+        return self._attach(Job(queue, self.name, function), queue)
 
     def _attach[D: Destination](self, to: D, queue: str) -> D:
         """Make a destination create the queue of its job, and use the blob store."""

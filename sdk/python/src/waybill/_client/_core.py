@@ -225,8 +225,7 @@ class Waiter:
         # This is the hot path. A mailbox wakes the loop once per burst of replies, and `result` once per reply.
         mailbox = Mailbox.current()
         done = mailbox.loop.create_future()
-        pending = core.publisher.pending
-        batch.on_done = lambda: (mailbox.post_deferred if pending else mailbox.post)(wake, done)
+        batch.on_done = functools.partial(mailbox.post_deferred, wake, done)
         core.post(core.publisher.submit, batch)
         return done
 

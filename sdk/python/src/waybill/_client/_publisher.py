@@ -266,9 +266,8 @@ class Pipeline:
             f"{self._producer}.{self._sequence}-{self._previous}-{publisher.shards.expiry_ms(now)}."
             f"{item.slot if item.deduplicated else ''}{item.id}{'~' if item.unsampled else ''}"
         )
-        is_alone = len(self._items) == 1 and not publisher.pending  # it would wait in vain for others to share a write
         try:
-            if not publisher.connection.send(subject, item.message.data, reply, item.headers, is_alone):
+            if not publisher.connection.send(subject, item.message.data, reply, item.headers):
                 return False
         except WaybillError as error:
             self.finish(item, error)

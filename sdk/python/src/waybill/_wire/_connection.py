@@ -134,9 +134,7 @@ class Connection:
         if link := self._detach():
             await link.abort()
 
-    def send(
-        self, subject: str, data: bytes, reply: str = "", headers: dict[str, str] | None = None, at_once: bool = False
-    ) -> bool:
+    def send(self, subject: str, data: bytes, reply: str = "", headers: dict[str, str] | None = None) -> bool:
         """Publish a NATS message. Returns False, and never sends the message later, if there is no connection."""
         link = self._link
         if link is None or not link.is_connected:
@@ -147,7 +145,7 @@ class Connection:
                 f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
                 "configure a blob store, or send a reference to the data",
             )
-        link.send(subject, data, reply, headers, at_once)
+        link.send(subject, data, reply, headers)
         return True
 
     def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> None:

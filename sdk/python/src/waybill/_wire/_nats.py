@@ -14,7 +14,7 @@ import nats.aio.client
 import nats.errors
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
-from nats.protocol.command import hpub_cmd, pub_cmd
+from nats.protocol.command import pub_cmd
 
 from waybill._wire._concurrency import Flag, log, run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
@@ -52,12 +52,6 @@ def has_ip_address(address: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _encode_headers(headers: dict[str, str]) -> bytes:
-    """Encode headers with valid names. A line break in a value, such as the text of an error, becomes a space."""
-    lines = [f"{name}: {value.strip().replace('\r', ' ').replace('\n', ' ')}\r\n" for name, value in headers.items()]
-    return f"NATS/1.0\r\n{''.join(lines)}\r\n".encode()
 
 
 class LoginRefused(WaybillError):
@@ -154,27 +148,11 @@ class Link(nats.aio.client.Client):
                 # A second INFO follows the login. It has the account's max_payload, and repeats the addresses that the
                 # library discards if they precede the TLS handshake.
                 await asyncio.wait_for(self.ping(), _DIAL_TIMEOUT)
-                self._parse_on_arrival()
         except BaseException as error:
             await self.abort()
             if isinstance(error, Exception):
                 raise self._explain(self._last_failure or error) from None
             raise
-
-    def _parse_on_arrival(self) -> None:
-        """Bypass the library's reading task, which costs an iteration of the event loop. It still handles failures."""
-        transport: Any = self._transport
-        reader = transport._io_reader
-
-        def feed(data: bytes) -> None:
-            try:
-                run_inline(self._ps.parse(data))
-            except Exception as error:
-                reader.set_exception(error)
-
-        reader.feed_data, unread = feed, bytes(reader._buffer)
-        reader._buffer.clear()
-        feed(unread)
 
     def _explain(self, error: Exception) -> WaybillError:
         if "authorization violation" in str(error).lower():
@@ -217,26 +195,18 @@ class Link(nats.aio.client.Client):
     def requires_login(self) -> bool:
         return bool(self._server_info.get("auth_required"))
 
-    def send(
-        self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None, at_once: bool = False
-    ) -> None:
-        """Publish a message. The caller must have checked the connection and the message's size.
-
-        The messages of one iteration of the event loop share a system call, unless `at_once` is set.
-        """
+    def send(self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None) -> None:
+        """Publish a message. The caller must have checked the connection and the message's size."""
         self.silence.has_written = True
-        transport: Any = self._transport
-        command = hpub_cmd(subject, reply, _encode_headers(headers), data) if headers else pub_cmd(subject, reply, data)
-        if at_once and not self._pending and transport and not transport._io_writer.is_closing():
-            transport.write(command)
-            return
-        self._pending.append(command)
-        self._pending_data_size += len(command)
-        if self._flush_queue is not None and self._flush_queue.empty():  # otherwise a write is already scheduled
-            run_inline(self._flush_pending())
+        if headers or self._flush_queue is None or self._flush_queue.empty():
+            run_inline(self.publish(subject, data, reply, headers or None))
+        else:  # a write is already scheduled, so the library's three coroutines would only append to its buffer
+            command = pub_cmd(subject, reply, data)
+            self._pending.append(command)
+            self._pending_data_size += len(command)
 
     def listen(self, subject: str, queue: str, receiver: Receiver) -> int:
-        """Subscribe, and return the subscription's id. The event loop calls the receiver, outside any task."""
+        """Subscribe, and return the subscription's id. The task that reads the socket calls the receiver."""
         self._sid += 1
         self._receivers[self._sid] = receiver
         run_inline(self._send_subscribe(Subscription(self, self._sid, subject, queue)))
