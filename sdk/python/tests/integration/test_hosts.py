@@ -47,3 +47,7 @@ def test_forked_children_publish_and_obey_terminate(start):
     assert jobs.app.client.execution_status("fork").routes["out"].published == 10
     program.terminate()
     assert program.wait(TIMEOUT) == 0
+
+
+def test_event_loops_in_greenlets_keep_their_tasks(start):
+    start(sys.executable, "greenlets.py").expect("kept its task: True")

@@ -182,23 +182,30 @@ class _Selector(selectors.SelectSelector if sys.platform == "win32" else selecto
 def _hide_from_other_greenlets() -> Iterator[None]:
     """Make the running event loop private to the current thread, if gevent has made that thread a greenlet.
 
-    asyncio records the running loop per system thread. Django would refuse all queries of the other greenlets.
+    asyncio records the running loop and its task per system thread. Django would refuse all queries of the other
+    greenlets, and another loop could not run a task while one of this loop waits for a lock.
     """
     greenlet = sys.modules.get("greenlet")
     if greenlet is None or (own := greenlet.getcurrent()).parent is None:
         yield
         return
-    loop = None
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[Any] | None = None
 
     def on_switch(event: str, greenlets: tuple[object, object]) -> None:
-        nonlocal loop
+        nonlocal loop, task
         if greenlets[0] is own:
             loop = asyncio._get_running_loop()
+            task = asyncio.current_task() if loop else None
+            if loop and task:
+                asyncio._leave_task(loop, task)
             asyncio._set_running_loop(None)
         if previous:
             previous(event, greenlets)
         if greenlets[1] is own:
             asyncio._set_running_loop(loop)
+            if loop and task:
+                asyncio._enter_task(loop, task)
 
     previous = greenlet.settrace(on_switch)
     try:
