@@ -20,7 +20,7 @@ import (
 var scale = flag.Float64("scale", 1, "multiplies the size of each measurement, which takes about 1.5 s on two slow cores")
 
 var packages = []string{
-	"celery==5.7.0", "dramatiq==2.2.1", "taskiq==0.13.0", "taskiq-redis==1.2.4", "redis[hiredis]==8.2.1", "uvloop==0.24.0",
+	"celery==5.7.0", "packaging==26.4", "dramatiq==2.2.1", "taskiq==0.13.0", "taskiq-redis==1.2.4", "redis[hiredis]==8.2.1", "uvloop==0.24.0",
 	"django==6.1.4", "opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2",
 }
 
