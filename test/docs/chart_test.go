@@ -28,7 +28,7 @@ func TestChart_ShowsPublishedBenchmarks(t *testing.T) {
 		{system: "River", workload: "jobs, no batch inserts", row: "River | 64 blocking publishers"},
 		{system: "Asynq", workload: "pipeline", row: "Asynq | Pipeline"},
 		{system: "Celery", workload: "pipeline, Python", row: "Celery | Pipeline"},
-		{system: "BullMQ", workload: "pipeline, TypeScript", row: "BullMQ | Pipeline in 8 processes"},
+		{system: "BullMQ", workload: "pipeline, TypeScript", row: "BullMQ | Pipeline"},
 		{system: "JetStream*", workload: "4,096 publishes in flight", row: "`jobs` | 4,096 publishes in flight"},
 		{system: "JetStream*", workload: "pipeline", row: "`pipeline`"},
 		{system: "JetStream*", workload: "64 blocking publishers", row: "`publish-64`"},
