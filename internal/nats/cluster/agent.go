@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -67,7 +66,7 @@ type Content struct {
 // Server is the embedded NATS server of a node.
 type Server interface {
 	Membership() Membership
-	// Condition returns the node's storage fault or nil, and the expiry times of its certificates.
+	// Condition returns the node's fault or nil, and the expiry times of its certificates.
 	Condition() (*wire.NodeFault, map[string]time.Time)
 	// Capacity returns the size in bytes that the streams may reach on the node's disk, or 0 if it is unknown.
 	Capacity() int64
@@ -139,7 +138,7 @@ type Agent struct {
 
 	state       atomic.Value // wire.NodeState
 	needsQuorum atomic.Bool
-	view        atomic.Pointer[View]       // as of the last Poll
+	peers       atomic.Pointer[peers]      // as of the last Poll
 	capacities  atomic.Pointer[capacities] // as of the last Poll
 	mismatches  sync.Map                   // the *wire.NodeFault of each stream whose replicas differ
 }
@@ -149,7 +148,7 @@ type Agent struct {
 func StartAgent(nc *nats.Conn, server Server, node wire.ClusterNode, log *slog.Logger) (*Agent, error) {
 	a := &Agent{nc: nc, server: server, node: node, log: log}
 	a.state.Store(node.State)
-	a.view.Store(new(View))
+	a.peers.Store(new(peers))
 	_, errReport := nc.Subscribe(subjectReport, subjectguard.Requests(log, a.handleReport))
 	_, errEvict := nc.Subscribe(subjectEvict, subjectguard.Requests(log, a.handleEvict))
 	_, errDigest := nc.Subscribe(subjectDigest, subjectguard.Requests(log, a.handleDigest))
@@ -173,12 +172,10 @@ func (a *Agent) State() wire.NodeState {
 }
 
 func (a *Agent) handleReport(m *nats.Msg) {
-	view := a.view.Load()
-	r := report{Membership: a.server.Membership(), Node: a.node, NeedsQuorum: a.needsQuorum.Load(), Peers: view.direct}
+	r := report{Membership: a.server.Membership(), Node: a.node, NeedsQuorum: a.needsQuorum.Load(), Peers: a.peers.Load().direct}
 	r.Node.State, r.Capacity = a.State(), a.server.Capacity()
 	r.Node.Fault, r.Node.Certificates = a.server.Condition()
 	if !r.Node.Fault.Impairs() {
-		r.Node.Fault = cmp.Or(view.brokenLink, r.Node.Fault)
 		for _, mismatch := range a.mismatches.Range {
 			r.Node.Fault, _ = mismatch.(*wire.NodeFault)
 		}

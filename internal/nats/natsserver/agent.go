@@ -51,7 +51,7 @@ func (s *Server) Leave(ctx context.Context, stopServices func(context.Context) e
 	return s.agent.Leave(ctx, stopServices)
 }
 
-// member implements cluster.Server and speed.Node.
+// member implements cluster.Server.
 type member struct{ *Server }
 
 func (m member) Membership() cluster.Membership {
@@ -87,7 +87,7 @@ func (m member) Condition() (*wire.NodeFault, map[string]time.Time) {
 			expiry["node"] = cert.Leaf.NotAfter
 		}
 	}
-	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0), m.slowFault(), m.clockFault()), expiry
+	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0), m.supervisor.problem.Load(), m.clockFault()), expiry
 }
 
 func (m member) Replicas() map[string]cluster.Replica {

@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
-	"github.com/waybill-mq/waybill/internal/nats/speed"
+	"github.com/waybill-mq/waybill/internal/nats/node"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -42,8 +42,8 @@ func (s *Server) monitorHealth(ctx context.Context, o Options) {
 		s.health.hasFailed.Store(true)
 		if o.Cluster == nil {
 			s.fail(ErrStore)
-		} else if !(member{s}).IsStopping() { // a handover also disables JetStream
-			s.enterStandby(o, cmp.Or(s.fault.Load(), spaceFault(s.dir, 0), &wire.NodeFault{Kind: wire.FaultDisk, Detail: "a write to its disk failed (" + cause + ")"}))
+		} else if s.agent.State() != wire.NodeStopping { // a handover also disables JetStream
+			s.supervisor.reportFailure(cmp.Or(s.fault.Load(), spaceFault(s.dir, 0), &wire.NodeFault{Kind: wire.FaultDisk, Detail: "a write to its disk failed (" + cause + ")"}))
 		}
 		return
 	}
@@ -78,14 +78,14 @@ func (s *Server) healthProblems() map[string]string {
 	return problems
 }
 
-// isDiskHung reports whether a write has been in progress for speed.HangTimeout. A single node does not write while it is
+// isDiskHung reports whether a write has been in progress for node.HangTimeout. A single node does not write while it is
 // idle, so it times its health check instead of a write of its own.
 func (s *Server) isDiskHung() bool {
-	if s.speed != nil {
-		return s.speed.IsDiskHung()
+	if s.supervisor.prober != nil {
+		return s.supervisor.prober.Writing() >= node.HangTimeout
 	}
 	since := s.health.checkingSince.Load()
-	return since != nil && time.Since(*since) >= speed.HangTimeout
+	return since != nil && time.Since(*since) >= node.HangTimeout
 }
 
 // Watch blocks until the server fails, and returns the cause: ErrStore after a write error, UNSUPPORTED if the mesh's

@@ -72,18 +72,23 @@ func (m *isolationMonitor) run(ctx context.Context, node monitoredNode, log *slo
 
 // isInMinority counts routes instead of replies, so that a slow peer or one on standby counts as reached.
 func (m member) isInMinority() bool {
-	routes, err := m.nats.Routez(nil)
+	return 2*(len(m.workingRoutes())+1) < max(int(m.members.Load()), MinClusterSize)
+}
+
+// workingRoutes returns the nodes to which this one has a working route, with the bytes received from each.
+func (s *Server) workingRoutes() map[string]int64 {
+	received := map[string]int64{}
+	routes, err := s.nats.Routez(nil)
 	if err != nil {
-		return false
+		return received // only invalid options cause an error
 	}
-	reached := map[string]bool{m.name: true}
 	for _, route := range routes.Routes {
 		// A node that can receive but not send keeps opening routes on which no ping is answered.
 		if rtt, _ := time.ParseDuration(route.RTT); rtt > 0 {
-			reached[route.RemoteName] = true
+			received[route.RemoteName] += route.InBytes
 		}
 	}
-	return 2*len(reached) < max(int(m.members.Load()), MinClusterSize)
+	return received
 }
 
 func (m member) disconnectClients(isDue func(connectedAt time.Time) bool) {

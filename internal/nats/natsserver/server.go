@@ -22,7 +22,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
-	"github.com/waybill-mq/waybill/internal/nats/speed"
+	"github.com/waybill-mq/waybill/internal/nats/node"
 	"github.com/waybill-mq/waybill/internal/nats/timesync"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/bind"
@@ -114,7 +114,6 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
-	speed       *speed.Monitor         // nil unless the server is a running cluster node
 	clock       *timesync.Synchronizer // nil unless the server is a cluster node
 	members     atomic.Int64           // as of the last Membership, which can wait for the disk
 	level       *upgrade.Member        // nil until the server has started
@@ -127,9 +126,10 @@ type Server struct {
 	hasAcceptedLoss bool                             // the server has started on damaged files
 	digestedAt      atomic.Int64                     // when a verification last read this node, in Unix nanoseconds
 	capacity        atomic.Pointer[cluster.Capacity] // nil unless the server is a cluster node
-	hasReplicas     atomic.Bool                      // the result of isReplicated at the last check of the store
-	standbyOnce     sync.Once
-	backoff         speed.Backoff // of the last standby of this process
+	hasReplicas     atomic.Bool                      // the result of areReplicated at the last check of the store
+	replication     atomic.Pointer[node.Replication] // as of the last check of the store
+	backoff         node.Backoff                     // of the last standby of this process
+	supervisor      supervisor                       // unused unless the server is a cluster node
 	health          health
 
 	readiness readiness
@@ -179,7 +179,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 			err = s.announceSync(o)
 		}
 		if err == nil {
-			s.speed, err = s.newSpeedMonitor(o)
+			err = s.supervisor.start(s, o, node.InService(s.name, s.nats.Node(), s.backoff))
 		}
 	}
 	if err == nil {
@@ -195,11 +195,10 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	switch {
 	case err != nil:
 	case o.Cluster != nil:
-		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorPeers(ctx, o) })
+		s.runUntilStop(ctx, s.monitorPeers)
 		s.runUntilStop(ctx, func(ctx context.Context) { s.isolation.run(ctx, member{s}, o.Logger) })
-		s.runUntilStop(ctx, func(ctx context.Context) {
-			s.speed.Run(ctx, func(fault *wire.NodeFault) { s.enterStandby(o, fault) })
-		})
+		s.runUntilStop(ctx, s.supervisor.prober.MeasureDisk)
+		s.runUntilStop(ctx, func(ctx context.Context) { s.supervise(ctx, o) })
 		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"time"
 
@@ -122,4 +123,14 @@ func (s *Server) serveSpace() (err error) {
 		_ = m.Respond(reply) // the requester retries
 	}))
 	return errors.Join(err, s.conn.FlushTimeout(time.Minute))
+}
+
+// spaceFault returns a fault unless the disk of dir has room for publishes after extra more bytes are stored.
+func spaceFault(dir string, extra int64) *wire.NodeFault {
+	free, total, err := diskSpace(dir)
+	headroom := jslog.Headroom(wire.DiskSpace{Free: free, Total: total}) - extra
+	if err != nil || headroom > 0 {
+		return nil
+	}
+	return &wire.NodeFault{Kind: wire.FaultSpace, Detail: fmt.Sprintf("its disk has %d MiB free and needs more than %d MiB", free>>20, (free-headroom)>>20)}
 }

@@ -61,7 +61,7 @@ func (s *Server) monitorStore(ctx context.Context, o Options) {
 			if meshtime.Since(time.Unix(0, s.digestedAt.Load())) < verifyGrace {
 				mesh.Sleep(ctx, verifyGrace)
 			}
-			s.enterStandby(o, fault)
+			s.supervisor.reportFailure(fault)
 			return
 		}
 		if !mesh.Sleep(ctx, checkInterval) {
@@ -82,6 +82,7 @@ func (s *Server) checkStore(ctx context.Context) error {
 	return s.recordDamage(s.files.Check(ctx, func() filestore.State {
 		replicas, state := s.inspectStreams()
 		s.hasReplicas.Store(areReplicated(replicas))
+		s.replication.Store(s.describeReplication(replicas))
 		return state
 	}))
 }

@@ -20,6 +20,13 @@ import (
 
 var newFixtures = flag.Bool("wire.new", false, "write a fixture for each type that has fields missing from its fixtures")
 
+// Retired takes the place of a document in Check if its type has dropped top-level fields of a release. That is
+// compatible only if the release works without them, and if no stored data has them.
+type Retired struct {
+	Document any
+	Fields   []string
+}
+
 // Check checks the fixtures of a group, such as "v1". Documents maps each name in the group to a value of its type.
 // Every fixture must survive decoding and encoding without loss, and every field must be in an unreleased fixture.
 // With the flag -wire.new, Check adds the fixtures that are missing.
@@ -28,7 +35,13 @@ func Check(t *testing.T, group string, documents map[string]any) {
 	fixtures := Load(t)
 	for name, document := range documents {
 		typeName := path.Join(group, name)
-		t.Run(name, func(t *testing.T) { checkType(t, typeName, reflect.TypeOf(document), fixtures[typeName]) })
+		retired, isRetired := document.(Retired)
+		if isRetired {
+			document = retired.Document
+		}
+		t.Run(name, func(t *testing.T) {
+			checkType(t, typeName, reflect.TypeOf(document), fixtures[typeName], retired.Fields)
+		})
 	}
 	for typeName := range fixtures {
 		if path.Dir(typeName) == group && documents[path.Base(typeName)] == nil {
@@ -37,7 +50,7 @@ func Check(t *testing.T, group string, documents map[string]any) {
 	}
 }
 
-func checkType(t *testing.T, typeName string, document reflect.Type, fixtures []Fixture) {
+func checkType(t *testing.T, typeName string, document reflect.Type, fixtures []Fixture, retired []string) {
 	t.Helper()
 	value := reflect.New(document).Elem()
 	fill(value, "")
@@ -53,6 +66,9 @@ func checkType(t *testing.T, typeName string, document reflect.Type, fixtures []
 			continue
 		}
 		want := decodeGeneric(t, f.Document)
+		if object, isObject := want.(map[string]any); isObject {
+			maps.DeleteFunc(object, func(field string, _ any) bool { return slices.Contains(retired, field) })
+		}
 		requireSubset(t, f.Release+": ", want, decodeGeneric(t, again))
 		if f.Release == Unreleased {
 			hasUnreleased = true

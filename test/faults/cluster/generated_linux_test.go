@@ -156,6 +156,8 @@ type scenario struct {
 	nc       *nats.Conn
 	runLimit time.Duration
 	audited  []string // the targets of the entries that the audit log has returned
+	// followsStandby is set if another node was on standby when the last fault began.
+	followsStandby bool
 	// onRecovery receives the outcome of each phase with two healthy nodes. A missed target takes recoveryTarget.
 	onRecovery func(phase string, took time.Duration, percent int)
 }
@@ -206,9 +208,15 @@ func (s *scenario) play(c *faultCase, peer int) {
 	s.observeRepair(c.String() + ", repaired")
 }
 
+func isOnStandby(n *harness.Node) bool {
+	output := n.Output()
+	return strings.LastIndex(output, "going on standby") > strings.LastIndex(output, "leaving standby")
+}
+
 // inject injects a fault, and returns a function that repairs it at its first call.
 func (s *scenario) inject(f nodeFault, h *host) (repair func()) {
 	s.logf("%s of %s begins", f.name, h.Name)
+	s.followsStandby = slices.ContainsFunc(h.Others(), isOnStandby)
 	undo := f.inject(h)
 	return sync.OnceFunc(func() {
 		undo()
@@ -216,11 +224,17 @@ func (s *scenario) inject(f nodeFault, h *host) (repair func()) {
 	})
 }
 
-// observeFault measures the rate at recoveryTarget from now, while only h is faulty. The status must name h.
+// observeFault measures the rate at recoveryTarget from now, while only h is faulty. The status must name h. A slow link
+// that has found another node on standby has no target, but the rate must recover unattended.
 func (s *scenario) observeFault(phase string, h *host) {
 	began, took := time.Now(), recoveryTarget
 	s.supervise(recoveryTarget + rateWindow + s.runLimit)
 	percent := s.load.percent(began.Add(took), s.runLimit)
+	for h.isThrottled && s.followsStandby && percent < targetPercent && took < harness.Timeout {
+		s.supervise(time.Second)
+		took += time.Second
+		percent = s.load.percent(began.Add(took), s.runLimit)
+	}
 	for percent >= targetPercent && took > 0 && s.load.percent(began.Add(took-time.Second), s.runLimit) >= targetPercent {
 		took -= time.Second
 	}

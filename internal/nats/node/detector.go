@@ -1,9 +1,4 @@
-// Package speed finds a cluster node whose disk, CPU or link is much slower than those of all other nodes.
-//
-// Once per round, each node measures itself and pings its peers, which reply with their measurements. Each node
-// compares every peer with itself, and votes against one that stays slow. A node may go on standby when all others
-// vote against it. docs/design/node-faults.md#slow-nodes explains the design.
-package speed
+package node
 
 import (
 	"fmt"
@@ -27,10 +22,12 @@ const (
 	// A node is slow if the same resource was slow in slowRounds of the last windowRounds.
 	slowRounds   = 7
 	windowRounds = 10
+	// A voter abstains while a peer had an excessive delay in half of the last doubtRounds.
+	doubtRounds = 4
 )
 
-// sample holds a node's measurements of itself. Rates are in bytes per second.
-type sample struct {
+// Sample holds a node's measurements of itself. Rates are in bytes per second.
+type Sample struct {
 	Disk    time.Duration `json:"disk_ns"` // the duration of a small write
 	Written float64       `json:"written"`
 	CPU     time.Duration `json:"cpu_ns"` // how long a runnable goroutine waits
@@ -40,13 +37,16 @@ type sample struct {
 	Received float64 `json:"received"` // from all other nodes
 }
 
+// HasSlowDisk reports whether the node's writes are slow, whatever those of other nodes are.
+func (s Sample) HasSlowDisk() bool { return s.Disk > diskFloor }
+
 // hasLocalDelay reports whether the node's disk or CPU can explain late replies.
-func (s sample) hasLocalDelay() bool { return s.Disk > diskFloor || s.CPU > cpuFloor }
+func (s Sample) hasLocalDelay() bool { return s.HasSlowDisk() || s.CPU > cpuFloor }
 
 // comparison holds what a node knows about itself and one peer in one round.
 type comparison struct {
-	own, peer sample
-	// link is the round trip time to the peer, and otherLinks the longest one to any third node, or 0 without one.
+	own, peer Sample
+	// link is the round trip time to the peer, and otherLinks the TypicalLink to third nodes.
 	link, otherLinks time.Duration
 	fromPeer         float64 // bytes per second
 	// isLoaded is set if own.Capacity and the round trips come from a load test in progress.
@@ -75,11 +75,17 @@ func (c comparison) isCongested() bool {
 func (c comparison) isSuspect() bool { return c.isStarved() || c.isCongested() }
 
 // detector decides whether one peer is slow. The zero value is ready to use.
-type detector struct{ disk, cpu, link history }
+type detector struct {
+	disk, cpu, link history
+	delayed         history // the rounds with any excessive delay, with or without a load test
+	rounds          int
+}
 
 // observe adds a round.
 func (d *detector) observe(c comparison) {
 	const ms = time.Millisecond
+	d.rounds++
+	d.delayed.add(c.hasSlowDisk() || c.isSuspect())
 	if d.disk.add(c.hasSlowDisk()) {
 		d.disk.reason = fmt.Sprintf("its disk is slow (a write took %v, and %v on another node)", c.peer.Disk.Round(ms), c.own.Disk.Round(ms))
 	}
@@ -99,6 +105,12 @@ func (d *detector) finding() string {
 		}
 	}
 	return ""
+}
+
+// isInDoubt reports whether the peer has been delayed too often to vote for it. A voter that has just started, or whose
+// link to a slow peer is too congested for measurements, must not outvote the node that has found it slow.
+func (d *detector) isInDoubt() bool {
+	return 2*bits.OnesCount(d.delayed.rounds%(1<<doubtRounds)) >= min(d.rounds, doubtRounds)
 }
 
 // history records in which of the last windowRounds a resource was slow.

@@ -1,4 +1,4 @@
-package speed
+package probe
 
 import (
 	"context"
@@ -12,8 +12,6 @@ import (
 )
 
 const (
-	// roundInterval is the approximate duration of a round.
-	roundInterval = time.Second
 	// spinTime is how long a load test keeps a core busy. It exceeds the period of a container's CPU quota.
 	spinTime = 200 * time.Millisecond
 	// spinInterval is the time between two of those while a peer is suspected, which a busy peer can be permanently.
@@ -80,8 +78,8 @@ func measureCapacity() float64 {
 	return (after - before).Seconds() / time.Since(began).Seconds()
 }
 
-// WriteProbe overwrites the first size bytes of a file, and flushes it if isSynced is set.
-func WriteProbe(file string, size int, isSynced bool) error {
+// Write overwrites the first size bytes of a file, and flushes it if isSynced is set.
+func Write(file string, size int, isSynced bool) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
