@@ -47,7 +47,7 @@ var (
 	}
 )
 
-// faultyCluster is a cluster of three nodes on hosts that can fail. Only the test's goroutine may use it.
+// faultyCluster is a cluster on hosts that can fail. Only the test's goroutine may use it.
 type faultyCluster struct {
 	*harness.Nodes
 
@@ -66,15 +66,21 @@ type host struct {
 	isThrottled, isDown bool
 }
 
-// startFaultyCluster starts a cluster that supports the given faults.
+// startFaultyCluster starts three nodes that support the given faults.
 func startFaultyCluster(t testing.TB, faults ...nodeFault) *faultyCluster {
+	t.Helper()
+	return startFaultyNodes(t, harness.NodeOptions{Proxied: true}, faults...)
+}
+
+func startFaultyNodes(t testing.TB, o harness.NodeOptions, faults ...nodeFault) *faultyCluster {
 	t.Helper()
 	c, build := &faultyCluster{t: t, hosts: map[*harness.Node]*host{}}, harness.Current
 	if slices.ContainsFunc(faults, func(f nodeFault) bool { return f.needsClock }) {
 		build = harness.WithSettableClock(t)
 	}
 	build.Binary(t) // the compiler's fsyncs must not be intercepted
-	c.Nodes = harness.StartNodes(t, harness.NodeOptions{Proxied: true, Manual: true})
+	o.Manual = true
+	c.Nodes = harness.StartNodes(t, o)
 	for _, n := range c.All {
 		h := &host{Node: n, cluster: c, clock: harness.NewClock(t)}
 		if slices.ContainsFunc(faults, func(f nodeFault) bool { return f.needsMount }) {

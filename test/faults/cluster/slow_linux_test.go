@@ -39,6 +39,24 @@ func TestSlowNode_GoesOnStandbyAndReturnsForQuorum(t *testing.T) {
 	load.awaitProgress()
 }
 
+func TestSlowNode_LeavesFiveNodesWhileAnotherIsDead(t *testing.T) {
+	c := startFaultyNodes(t, harness.NodeOptions{Count: 5, Args: []string{"--replicas", "5"}})
+	load, victim := startRuns(t, c.Nodes), c.victim("leader")
+	others := victim.Others()
+	others[0].Kill()
+	repair := slowDisk.inject(victim)
+	defer repair()
+	victim.AwaitOutput(regexp.MustCompile("node is on standby.*its disk is slow"))
+	load.awaitProgress()
+	if strings.Contains(victim.Output(), "leaving standby") {
+		t.Error("the slow node returned although three of five nodes are healthy")
+	}
+	others[1].Kill()
+	victim.AwaitOutput(regexp.MustCompile("leaving standby"))
+	repair()
+	load.awaitProgress()
+}
+
 // A soak run draws one of the resources, or more if its duration allows.
 func TestSoakSlowNode_StaysOnStandbyUntilRepaired(t *testing.T) {
 	faults, resources := []nodeFault{slowDisk, slowLink, slowCPU}, []string{"disk", "link", "CPU"}
