@@ -70,11 +70,11 @@ func (p departure) isSafe(kind wire.FaultKind, own *Report, others view) bool {
 	})
 }
 
-// countVotes returns a fault if more nodes find this one slow than do not.
-func countVotes(self string, others view) *wire.NodeFault {
+// countVotes returns a fault if more nodes find the named one slow than do not.
+func countVotes(name string, voters view) *wire.NodeFault {
 	margin, reason := 0, ""
-	for _, voter := range slices.Sorted(maps.Keys(others)) {
-		switch vote, hasVoted := others[voter].Votes[self]; {
+	for _, voter := range slices.Sorted(maps.Keys(voters)) {
+		switch vote, hasVoted := voters[voter].Votes[name]; {
 		case vote != "":
 			margin, reason = margin+1, vote
 		case hasVoted:

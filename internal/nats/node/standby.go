@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"maps"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -77,9 +78,12 @@ func (s *State) decideOnStandby(d *Decision, o *Observation, others view, now ti
 // isNeeded reports whether the cluster needs the node own despite its fault. Only the reports of other nodes can show
 // that. A node with a bad link misses replies, and one that reaches no other node cannot complete a quorum.
 func (sb *standby) isNeeded(own *Report, o *Observation, others view, now time.Time) bool {
-	newest := others.newest(own.Name)
+	newest, voters := others.newest(own.Name), maps.Clone(others)
+	voters[own.Name] = dated{Report: own}
+	// A slow node can take many seconds to learn of the votes and to report that it is unfit.
+	isHealthy := func(r dated) bool { return r.isHealthy() && countVotes(r.Name, voters) == nil }
 	switch {
-	case len(others) == 0 || others.canSpare(own, dated.isHealthy):
+	case len(others) == 0 || others.canSpare(own, isHealthy):
 		sb.neededSince = time.Time{}
 	case sb.neededSince.IsZero():
 		sb.neededSince = newest
