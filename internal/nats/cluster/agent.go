@@ -34,6 +34,8 @@ type Membership struct {
 	// Members lists all nodes of the cluster, including this one and those that are offline; see
 	// NodeName.
 	Members []string `json:"members"`
+	// Names holds the names of the members by JetStream peer id, including those that only Waybill remembers.
+	Names map[string]string `json:"names,omitempty"`
 	// Connected is the number of other servers to which this one has a connection.
 	Connected int `json:"connected"`
 	// ConnectedTo holds the names of those servers.

@@ -36,10 +36,11 @@ func (o *observation) status() wire.ClusterStatus {
 		nodes, s.MetaLeader = o.nodesFromAgents()
 	}
 	s.Nodes = slices.SortedFunc(maps.Values(nodes), compareNodes)
+	names := o.memberNames()
 	for n, store := range o.stores {
 		if info := o.streams[n]; info != nil {
 			store.Leader, store.Moving = o.leaderOf(info), info.Cluster.Desired != nil
-			store.Replicas = replicasOf(info, store.Leader, nodes)
+			store.Replicas = replicasOf(info, store.Leader, nodes, names)
 			o.applyReports(&store)
 		} else {
 			store.Replicas = []wire.Replica{}
@@ -100,6 +101,15 @@ func (o *observation) leaderOf(info *streamInfo) string {
 	return info.Cluster.Leader
 }
 
+// memberNames returns the names that any node remembers, by peer id.
+func (o *observation) memberNames() map[string]string {
+	names := map[string]string{}
+	for i := range o.agents {
+		maps.Copy(names, o.agents[i].Names)
+	}
+	return names
+}
+
 // nodesFromAgents returns the nodes of a cluster that Waybill runs, and its meta leader.
 func (o *observation) nodesFromAgents() (nodes map[string]wire.ClusterNode, metaLeader string) {
 	var members []string
@@ -114,7 +124,9 @@ func (o *observation) nodesFromAgents() (nodes map[string]wire.ClusterNode, meta
 		members = slices.Collect(maps.Keys(o.nodesFromStreams()))
 	}
 	nodes = map[string]wire.ClusterNode{}
+	names := o.memberNames()
 	for _, name := range members {
+		name = cmp.Or(names[name], name)
 		nodes[name] = wire.ClusterNode{Name: name, State: o.stateWithoutReport(name)}
 	}
 	for _, n := range relayedNodes(o.agents) {
@@ -171,13 +183,13 @@ func (o *observation) nodesFromStreams() map[string]wire.ClusterNode {
 
 func (p *peerInfo) isResponsive() bool { return !p.Offline && p.Silence < maxSilence }
 
-func replicasOf(info *streamInfo, leader string, nodes map[string]wire.ClusterNode) []wire.Replica {
+func replicasOf(info *streamInfo, leader string, nodes map[string]wire.ClusterNode, names map[string]string) []wire.Replica {
 	var replicas []wire.Replica
 	if leader != "" {
 		replicas = append(replicas, wire.Replica{Node: leader, State: wire.ReplicaCurrent})
 	}
 	for _, p := range info.Cluster.Replicas {
-		r := wire.Replica{Node: NodeName(p.Name, p.ID), State: wire.ReplicaLagging, Lag: p.Lag}
+		r := wire.Replica{Node: cmp.Or(names[p.ID], NodeName(p.Name, p.ID)), State: wire.ReplicaLagging, Lag: p.Lag}
 		switch node, isKnown := nodes[r.Node]; {
 		case r.Node == leader: // a follower responded
 			continue

@@ -55,7 +55,7 @@ func (s *Server) Leave(ctx context.Context, stopServices func(context.Context) e
 type member struct{ *Server }
 
 func (m member) Membership() cluster.Membership {
-	view := cluster.Membership{Members: []string{m.name}, Connected: m.nats.NumRemotes()}
+	view := cluster.Membership{Members: []string{m.name}, Names: m.names.all(), Connected: m.nats.NumRemotes()}
 	if routes, err := m.nats.Routez(nil); err == nil {
 		for _, r := range routes.Routes {
 			view.ConnectedTo = append(view.ConnectedTo, r.RemoteName)
@@ -68,7 +68,7 @@ func (m member) Membership() cluster.Membership {
 			view.Members = append(view.Members, meta.Leader)
 		}
 		for _, p := range meta.Replicas {
-			view.Members = append(view.Members, cluster.NodeName(p.Name, p.Peer))
+			view.Members = append(view.Members, m.names.of(p))
 		}
 		slices.Sort(view.Members)
 		view.Members = slices.Compact(view.Members)
@@ -114,7 +114,7 @@ func (s *Server) meta() *server.MetaClusterInfo {
 func (m member) RemovePeer(ctx context.Context, name string) error {
 	var request server.JSApiMetaServerRemoveRequest
 	for _, p := range cmp.Or(m.meta(), new(server.MetaClusterInfo)).Replicas {
-		if cluster.NodeName(p.Name, p.Peer) == name {
+		if m.names.of(p) == name {
 			request.Peer = p.Peer
 		}
 	}

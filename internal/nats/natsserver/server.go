@@ -128,8 +128,9 @@ type Server struct {
 	capacity        atomic.Pointer[cluster.Capacity] // nil unless the server is a cluster node
 	hasReplicas     atomic.Bool                      // the result of areReplicated at the last check of the store
 	replication     atomic.Pointer[node.Replication] // as of the last check of the store
-	backoff         node.Backoff                     // of the last standby of this process
-	supervisor      supervisor                       // unused unless the server is a cluster node
+	names           memberNames
+	backoff         node.Backoff // of the last standby of this process
+	supervisor      supervisor   // unused unless the server is a cluster node
 	health          health
 
 	readiness readiness
@@ -238,6 +239,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	s.log = newLogger(o.Logger, s.files.ObserveLog)
 	if id != nil {
 		s.guard, s.nodeTLS = newRouteGuard(id, o.Cluster, o.Logger), o.Cluster.TLS
+		s.names.load(s.dir)
 		err = s.prepareNode(ctx, o, id)
 	} else if err = o.keepSecured(); err == nil {
 		err = s.openStore(ctx, o.AcceptLoss)

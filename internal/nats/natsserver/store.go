@@ -57,6 +57,9 @@ func (s *Server) monitorStore(ctx context.Context, o Options) {
 			o.Logger.Error("store check failed", "error", err)
 		}
 		wasFailing = err != nil
+		if meta := s.meta(); meta != nil {
+			s.names.update(s.dir, meta.Replicas)
+		}
 		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !s.hasAcceptedLoss {
 			if meshtime.Since(time.Unix(0, s.digestedAt.Load())) < verifyGrace {
 				mesh.Sleep(ctx, verifyGrace)
