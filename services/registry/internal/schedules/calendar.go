@@ -29,6 +29,8 @@ type calendar struct {
 	end time.Time
 	// earlier, if set, has the ticks up to its end instead of wall.
 	earlier *calendar
+	// pauses holds periods without ticks, oldest first.
+	pauses []pauseSpan
 }
 
 // parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
@@ -69,7 +71,18 @@ func checkSteps(expression string) error {
 }
 
 // next returns the first tick after a time, in UTC, or the zero time if there is none.
-func (c *calendar) next(after time.Time) (tick time.Time) {
+func (c *calendar) next(after time.Time) time.Time {
+	tick := c.nextDefined(after)
+	for _, p := range c.pauses {
+		if tick.After(p.From) && !tick.After(p.Until) {
+			tick = c.nextDefined(p.Until)
+		}
+	}
+	return tick
+}
+
+// nextDefined is like next, but ignores the pauses.
+func (c *calendar) nextDefined(after time.Time) (tick time.Time) {
 	if c.earlier != nil && after.Before(c.earlier.end) {
 		tick, after = c.earlier.next(after), c.earlier.end
 	}
@@ -123,8 +136,16 @@ func (c *calendar) offset(t time.Time) time.Duration {
 }
 
 // pending returns the tick to publish next if all ticks up to cursor are finished. It skips each tick that
-// is at least catchUpWindow late, except the newest tick that is due.
+// is at least catchUpWindow late, except the newest tick that is due. A tick that was pending at the start of a pause
+// remains so until catchUpWindow after its end.
 func (c *calendar) pending(cursor, now time.Time) time.Time {
+	if n := len(c.pauses); n > 0 && now.Sub(c.pauses[n-1].Until) < catchUpWindow {
+		before, began := *c, c.pauses[n-1].From
+		before.pauses = c.pauses[:n-1]
+		if tick := before.pending(cursor, began); !tick.IsZero() && !tick.After(began) {
+			return tick
+		}
+	}
 	oldest := now.Add(-catchUpWindow)
 	if first := c.next(cursor); first.IsZero() || first.After(oldest) {
 		return first

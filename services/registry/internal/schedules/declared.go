@@ -194,7 +194,7 @@ func (r *record) calendar() (*calendar, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.end = r.EndedAt
+	c.end, c.pauses = r.EndedAt, r.Pauses
 	if e := r.Earlier; e != nil {
 		if c.earlier, err = parseCalendar(e.Cron, e.TimeZone); err != nil {
 			return nil, err

@@ -3,12 +3,16 @@ package schedules
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 )
+
+// maxPauses limits record.Pauses. Only a schedule that keeps failing, with a new tick between each two pauses, can reach it.
+const maxPauses = 16
 
 // pauser serves the requests that pause and resume schedules. It is safe for concurrent use.
 //
@@ -52,16 +56,41 @@ func (p pauser) set(ctx context.Context, name string, paused bool, change func(*
 	return reply, nil
 }
 
-// passOverPause finishes all ticks up to now. It reports a loss only if a tick from before the pause is among them.
+// pauseSpan is a pause that has ended. The ticks after From and up to Until are never published.
+type pauseSpan struct {
+	From  time.Time `json:"from"`
+	Until time.Time `json:"until"`
+}
+
+// passOverPause omits the ticks of the pause that ends now. Ticks that were due and unfinished at its start stay pending.
 func (r *record) passOverPause(now time.Time) {
 	r.followClock(now, 0)
-	if c, err := r.calendar(); err == nil {
-		if tick := c.next(r.Cursor); !tick.IsZero() && !tick.After(r.PausedAt) && !tick.After(now) {
-			r.LossError, r.LossAt = fmt.Sprintf("dropped the tick at %s, which was unconfirmed when the schedule was paused", tick.Format(time.RFC3339)), now
+	c, err := r.calendar()
+	began := earliest(r.PausedAt, now)
+	hasTickBeforePause := func(after time.Time) bool {
+		if err != nil { // a registry with newer zone data finds out
+			return true
 		}
+		tick := c.next(after)
+		return !tick.IsZero() && !tick.After(began)
 	}
-	if r.Cursor.Before(now) {
-		r.Cursor = now
+	switch n := len(r.Pauses); {
+	case !hasTickBeforePause(r.Cursor):
+		r.Cursor, r.Pauses = latest(r.Cursor, now), nil
+	case n > 0 && !hasTickBeforePause(r.Pauses[n-1].Until):
+		r.Pauses[n-1].Until = now
+	default:
+		r.Pauses = append(r.Pauses, pauseSpan{began, now})
+	}
+	if len(r.Pauses) > maxPauses {
+		if oldest := r.Pauses[0]; r.Cursor.Before(oldest.From) {
+			r.LossError, r.LossAt = fmt.Sprintf("skipped the ticks before %s, which remained unpublished through %d pauses", oldest.From.Format(time.RFC3339), maxPauses), now
+		}
+		r.Cursor, r.Pauses = latest(r.Cursor, r.Pauses[0].Until), r.Pauses[1:]
 	}
 	r.NotBefore, r.LastError, r.LastErrorAt = time.Time{}, r.LossError, r.LossAt
 }
+
+func earliest(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
+
+func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }

@@ -79,28 +79,105 @@ func TestPause_SurvivesTickInProgress(t *testing.T) {
 			if failing, _ := r.Stats(); !f.schedule().Paused || f.router.requests != 1 || failing > 0 {
 				t.Errorf("got %+v after %d publishes, with %d failing, want a pause after one", f.schedule(), f.router.requests, failing)
 			}
-			if s := f.setPaused("s", false).Schedule; strings.Contains(s.LastError, "dropped the tick at 2000-01-01T01:00:00Z") != (refusal != nil) {
-				t.Errorf("got %+v after the error %v, want a dropped tick only after an error", s, refusal)
+			f.refuse(nil)
+			f.router.mu.Lock()
+			f.router.intercept = nil
+			f.router.mu.Unlock()
+			f.setPaused("s", false)
+			advance(time.Hour)
+			f.wantTicks("01:00:00", "03:00:00")
+		})
+	}
+}
+
+// pauseFailing pauses the schedule s after the routers have refused its ticks for a time, and then ends the refusal.
+func (f *fixture) pauseFailing(failure time.Duration) {
+	f.t.Helper()
+	f.refuse(protocol.Errorf(protocol.CodeQuotaExceeded, "full"))
+	advance(failure)
+	f.setPaused("s", true)
+	f.refuse(nil)
+}
+
+func TestPause_KeepsFailingTickUntilResume(t *testing.T) {
+	for name, meanwhile := range map[string]func(f *fixture, stop func()){
+		"same registry": func(*fixture, func()) {},
+		"failover":      func(f *fixture, stop func()) { stop(); f.startRunner() },
+		"replacement":   func(f *fixture, _ func()) { f.put("0 */5 * * *", "", "") },
+	} {
+		inBubble(t, func(t *testing.T, f *fixture) {
+			r, stop := f.startRunner()
+			f.put("@hourly", "", "")
+			f.pauseFailing(70 * time.Minute)
+			advance(time.Hour)
+			if failing, _ := r.Stats(); failing > 0 || f.schedule().Failing {
+				t.Errorf("%s: got %+v and %d failing schedules, want none", name, f.schedule(), failing)
+			}
+			meanwhile(f, stop)
+			advance(2 * time.Hour)
+			f.wantTicks()
+			f.setPaused("s", false)
+			advance(time.Second)
+			f.wantTicks("01:00:00")
+			advance(time.Hour)
+			f.wantTicks("01:00:00", "05:00:00")
+			if stored, _ := load(t.Context(), f.bucket, "s"); stored.LastError != "" || len(stored.Pauses) > 0 {
+				t.Errorf("%s: got %+v, want no error and no stored pause", name, stored)
 			}
 		})
 	}
 }
 
-func TestPause_EndsFailure(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fixture) {
-		f.refuse(protocol.Errorf(protocol.CodeQuotaExceeded, "full"))
-		r, _ := f.startRunner()
-		f.put("@hourly", "", "")
-		advance(70 * time.Minute)
-		f.setPaused("s", true)
-		f.refuse(nil)
-		advance(10 * time.Minute)
-		if failing, _ := r.Stats(); failing > 0 || f.schedule().Failing {
-			t.Errorf("got %+v and %d failing schedules, want none", f.schedule(), failing)
-		}
-		f.setPaused("s", false)
+func TestResume_PublishesKeptTicksAlthoughNewerOnesAreDue(t *testing.T) {
+	inBubble(t, func(_ *testing.T, f *fixture) {
+		_, stop := f.startRunner()
+		f.put("* * * * *", "", "")
+		f.pauseFailing(150 * time.Second)
+		stop()
 		advance(time.Hour)
-		f.wantTicks("02:00:00")
+		f.setPaused("s", false)
+		advance(time.Minute) // no registry runs
+		f.setPaused("s", true)
+		advance(time.Hour)
+		f.setPaused("s", false)
+		advance(time.Minute)
+		f.startRunner()
+		advance(time.Second)
+		f.wantTicks("00:01:00", "00:02:00", "01:03:00", "02:04:00")
+	})
+}
+
+func TestResume_LimitsStoredPauses(t *testing.T) {
+	// The schedule fails for this long between two pauses of an hour.
+	for gap, wantPauses := range map[time.Duration]int{0: 1, time.Minute: maxPauses} {
+		inBubble(t, func(t *testing.T, f *fixture) {
+			f.put("* * * * *", "", "")
+			advance(90 * time.Second)
+			for range 2 * maxPauses {
+				f.setPaused("s", true)
+				advance(time.Hour)
+				f.setPaused("s", false)
+				advance(gap)
+			}
+			r, _ := load(t.Context(), f.bucket, "s")
+			if len(r.Pauses) != wantPauses || strings.Contains(r.LastError, "skipped the ticks") != (gap > 0) {
+				t.Errorf("gap %v: got %d pauses and the error %q, want %d, and an error only at the limit", gap, len(r.Pauses), r.LastError, wantPauses)
+			}
+		})
+	}
+}
+
+func TestResume_ContinuesAfterClockWentBack(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fixture) {
+		f.startRunner()
+		f.put("@hourly", "", "")
+		f.pauseFailing(70 * time.Minute)
+		setClock(t, 24*time.Hour)
+		f.setPaused("s", false)
+		advance(time.Minute)
+		setClock(t, 0)
+		advance(time.Hour)
+		f.wantTicks("01:00:00", "02:00:00")
 	})
 }
 

@@ -343,6 +343,7 @@ func (r *Runner) finish(ctx context.Context, name string, tick time.Time, apply 
 		if rec.Earlier != nil && tick.After(rec.Earlier.Until) {
 			rec.Earlier = nil
 		}
+		rec.Pauses = slices.DeleteFunc(rec.Pauses, func(p pauseSpan) bool { return tick.After(p.Until) })
 		return true, nil
 	})
 	return err
@@ -395,6 +396,11 @@ func (r *record) followClock(now time.Time, lookBack time.Duration) {
 	}
 	if r.Earlier != nil && exceedsSkew(r.Earlier.Until, now) {
 		r.Earlier = nil
+	}
+	for i, p := range r.Pauses {
+		if exceedsSkew(p.Until, now) {
+			r.Pauses[i] = pauseSpan{earliest(p.From, now.Add(-lookBack)), now.Add(-lookBack)}
+		}
 	}
 	if exceedsSkew(r.EndedAt, now) {
 		r.EndedAt = now.Add(-endedRetention)

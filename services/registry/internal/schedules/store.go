@@ -76,6 +76,8 @@ type record struct {
 	Versions map[string]int64 `json:"versions,omitempty"`
 	// Earlier is the expression before the last change, until a later tick has finished.
 	Earlier *earlierTicks `json:"earlier,omitempty"`
+	// Pauses holds the pauses that have ended while an earlier tick was unfinished, oldest first, until a later tick has finished.
+	Pauses []pauseSpan `json:"pauses,omitempty"`
 	// Removed marks a record that is about to be purged.
 	Removed bool `json:"removed,omitempty"`
 
@@ -272,7 +274,11 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 	case !q.Replace:
 		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)
 	}
-	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
+	switch {
+	case keepsTicks: // a tick that is due during a deployment must not be lost
+	case r.exists() && r.Paused: // nor one that waits for the resume
+		r.changeTicks(now)
+	default:
 		r.Cursor, r.RewoundFrom, r.NotBefore = now, time.Time{}, time.Time{}
 	}
 	r.HasSeenRun = r.exists() && r.hasSeenRun() && scope.ExecutionOf(r.Queue) == scope.ExecutionOf(q.Queue)
