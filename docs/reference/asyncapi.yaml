@@ -967,6 +967,8 @@ components:
         message_ids: {type: array, maxItems: 1000, items: {type: string}}
         all: {type: boolean, description: "Selects every failed item except the final stage."}
         actor: {type: string, description: "Who skips. The authenticated user replaces it."}
+        dry_run: {type: boolean, description: "With all: only counts the items. The reply has skippable and snapshot."}
+        snapshot: {type: string, description: "With all: limits the skip to the items that a dry run has counted."}
 
     ExecutionSignalRequest:
       type: object
@@ -1187,6 +1189,8 @@ components:
         signals: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/AwaitedSignal"}}
         untaken_signals: {type: object, maxProperties: 20, additionalProperties: {type: integer}, description: "The number of signals that no wait has taken or read, by name."}
         duplicate: {type: boolean, description: "In the reply to a signal: the execution already had it."}
+        skippable: {type: integer, description: "In the reply to the dry run of a skip: the number of items that it has counted."}
+        snapshot: {type: string, description: "In the reply to the dry run of a skip: identifies the counted items."}
         failures: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/FailedItem"}}
         routes: {type: array, maxItems: 64, items: {$ref: "#/components/schemas/RouteStatus"}}
         partial_reason: {type: string, description: "Why the counts may be wrong."}

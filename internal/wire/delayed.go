@@ -74,6 +74,9 @@ type DelayedOpRequest struct {
 	Execution string `json:"execution,omitempty" audit:"execution"`
 	All       bool   `json:"all,omitempty" audit:"all"`
 	Actor     string `json:"actor,omitempty"` // identifies the requester in message histories
+	// DryRun and Snapshot are like those of QueuePurgeRequest. They exclude MessageID.
+	DryRun   bool   `json:"dry_run,omitempty"`
+	Snapshot string `json:"snapshot,omitempty"`
 }
 
 // DelayedOpReply gives the number of messages that were released or canceled. A count of 0 is not
@@ -83,4 +86,6 @@ type DelayedOpReply struct {
 	// InHandover is set when a single message is cancelled. It counts the copies that were skipped
 	// because they are being transferred back to their queues.
 	InHandover int64 `json:"in_handover,omitempty"`
+	// Snapshot is set in the reply to a dry run.
+	Snapshot string `json:"snapshot,omitempty"`
 }

@@ -118,6 +118,9 @@ type ExecutionRequest struct {
 	// Skip and SkipAll are the selection of a clientwire.ExecutionSkipRequest.
 	Skip    []protocol.MessageID `json:"skip,omitempty"`
 	SkipAll bool                 `json:"skip_all,omitempty"`
+	// SkipDryRun and SkipSnapshot are its DryRun and Snapshot.
+	SkipDryRun   bool   `json:"skip_dry_run,omitempty"`
+	SkipSnapshot string `json:"skip_snapshot,omitempty"`
 	// Start creates the execution. For a rerun, it is the stored request with RerunOf set.
 	Start *clientwire.ExecutionStartRequest `json:"start,omitempty"`
 	// User is the authenticated sender, who owns an execution that the request creates.

@@ -26,6 +26,10 @@ type QueuePurgeRequest struct {
 	Execution string `json:"execution,omitempty" audit:"execution"`
 	Delayed   bool   `json:"delayed,omitempty" audit:"delayed"` // also delete the delayed messages
 	Actor     string `json:"actor,omitempty"`
+	// DryRun only counts the messages. The reply is UNSUPPORTED if a purge cannot be limited to them, as on a remote broker.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Snapshot is from the reply to a dry run with the same selector. The purge then deletes only messages that it has counted.
+	Snapshot string `json:"snapshot,omitempty"`
 }
 
 // QueuePurgeReply gives the numbers of deleted messages, which are counted as discarded.
@@ -33,6 +37,8 @@ type QueuePurgeReply struct {
 	Queues  int   `json:"queues" audit:"queues"` // number of selected queues
 	Ready   int64 `json:"ready" audit:"ready,always"`
 	Delayed int64 `json:"delayed" audit:"delayed"`
+	// Snapshot is set in the reply to a dry run.
+	Snapshot string `json:"snapshot,omitempty"`
 }
 
 // Limits of PeekRequest.Limit.

@@ -228,6 +228,10 @@ type ExecutionStatus struct {
 	UntakenSignals SignalCounts `json:"untaken_signals,omitempty"`
 	// IsDuplicate is set only in the reply to a signal, and reports that the execution already had that signal.
 	IsDuplicate bool `json:"duplicate,omitempty"`
+	// Skippable and Snapshot are set only in the reply to the dry run of a skip. Skippable is the number of failed items
+	// to which Snapshot limits a skip.
+	Skippable int64  `json:"skippable,omitempty"`
+	Snapshot  string `json:"snapshot,omitempty"`
 	// Failures holds up to MaxStatusItems failed items, first those that are not skipped. Listings omit it.
 	Failures []FailedItem `json:"failures,omitempty"`
 

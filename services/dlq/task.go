@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/task"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -35,7 +36,7 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if kind == wire.TaskRedrive {
 			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, wire.DefaultMaxFailedPercent)
 		}
-		selected, err := k.snapshotFor(ctx, kind, &q)
+		selected, err := k.boundsFor(ctx, kind, &q)
 		if err == nil {
 			err = k.s.checkOrder(ctx, kind, q.Selector)
 		}
@@ -52,8 +53,10 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if q.DryRun {
 			r.Task.Refused = selected.Skipped
 		}
-		if q.DryRun && k.s.host.Require(format.TaskSnapshots) == nil {
-			r.Task.Snapshot = selected.String()
+		if q.DryRun && k.s.host.Require(format.Snapshots) == nil {
+			if r.Task.Snapshot, err = snapshot.Encode(selectionOf(kind, &q), selected); err != nil {
+				return wire.Task{}, err
+			}
 		}
 		return k.s.startTask(ctx, &r, q.DryRun)
 	}

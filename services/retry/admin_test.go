@@ -165,6 +165,32 @@ func TestRelease_BySelector(t *testing.T) {
 	}
 }
 
+func TestSnapshot_LimitsOperationToCountedMessages(t *testing.T) {
+	m := startMesh(t)
+	m.HandOver(newDelayedMessages(10, 2)...)
+	ofQueue, ofAll := wire.DelayedOpRequest{Queue: queueOf(1), DryRun: true}, wire.DelayedOpRequest{All: true, DryRun: true}
+	cancel := request[wire.DelayedOpReply](t, m, wire.OpDelayedCancel.Subject, ofQueue)
+	release := request[wire.DelayedOpReply](t, m, wire.OpDelayedRelease.Subject, ofAll)
+	if cancel.Count != 5 || release.Count != 10 {
+		t.Errorf("counted %d and %d, want 5 and 10", cancel.Count, release.Count)
+	}
+	m.HandOver(newDelayedMessages(40, 2)...)
+	for _, q := range []wire.DelayedOpRequest{{All: true, Snapshot: cancel.Snapshot}, {MessageID: "no id", DryRun: true}} {
+		if _, err := mesh.Call(meshtest.Context(t), m.Conn, wire.OpDelayedCancel, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
+		}
+	}
+	if n := applyOp(t, m, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queueOf(1), Snapshot: cancel.Snapshot}); n != 5 {
+		t.Errorf("cancelled %d, want 5", n)
+	}
+	if n := applyOp(t, m, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{All: true, Snapshot: release.Snapshot}); n != 5 {
+		t.Errorf("released %d, want the other 5", n)
+	}
+	if left := listAll(t, m, wire.DelayedListRequest{}); len(left) != 40 {
+		t.Errorf("%d are still delayed, want 40", len(left))
+	}
+}
+
 func TestCancel_DiscardsAndCounts(t *testing.T) {
 	m := startMesh(t)
 	messages := newDelayedMessages(40, 2)

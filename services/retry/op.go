@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -25,9 +26,14 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 	if err := shardhost.CheckDelayedOp(s.Action); err != nil {
 		return shardhost.AdminBatchResult{}, err
 	}
+	counted, err := s.Scope().Decode(s.Snapshot)
+	if err != nil {
+		return shardhost.AdminBatchResult{}, err
+	}
 	var known bool
+	var name string
 	candidates, err := shardhost.Query(ctx, shard, func(queue *delayQueue) iter.Seq[*ledger.Entry] {
-		known, s.Until = queue.shards.Known(), cmp.Or(s.Until, queue.newest)
+		known, name, s.Until = queue.shards.Known(), queue.ledger.Name(), cmp.Or(s.Until, queue.newest)
 		return shardhost.EntriesInScope(queue.ledger, s.Queue, s.Execution)
 	})
 	switch {
@@ -36,7 +42,10 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 	case s.Action == shardhost.OpRelease && !known:
 		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release delayed messages: no router has started yet")
 	}
-	selected := &selection{AdminBatch: s}
+	selected := &selection{AdminBatch: s, shard: name, counted: counted}
+	if s.DryRun {
+		return selected.count(ctx, shard.Exec, candidates)
+	}
 	if err := shardhost.Scan(ctx, shard.Exec, candidates, selected.offer); err != nil {
 		return shardhost.AdminBatchResult{}, err
 	}
@@ -46,15 +55,23 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 // selection collects the messages of one batch.
 type selection struct {
 	shardhost.AdminBatch
+	shard   string
+	counted snapshot.Set
 	entries []*ledger.Entry
 	hasMore bool
+}
+
+func (s *selection) matches(e *ledger.Entry) bool {
+	if e.Key > s.Until || s.ID != uuid.Nil && e.ID != s.ID || s.ID == uuid.Nil && e.IsLeaving() {
+		return false
+	}
+	return shardhost.MatchesScope(e.Queue.Name, s.Queue, s.Topic, s.Execution) && s.counted.Allows(s.shard, e.Key)
 }
 
 // offer adds e if it matches. It returns false if the batch has no room for e.
 func (s *selection) offer(e *ledger.Entry) bool {
 	switch {
-	case e.Key > s.Until, s.ID != uuid.Nil && e.ID != s.ID, s.ID == uuid.Nil && e.IsLeaving():
-	case !shardhost.MatchesScope(e.Queue.Name, s.Queue, s.Topic, s.Execution):
+	case !s.matches(e):
 	case len(s.entries) == min(max(s.Limit, 1), batchSize):
 		s.hasMore = true
 	default:
@@ -133,11 +150,14 @@ func (s *delayQueue) take(e *ledger.Entry) bool {
 func (s *Service) applyOp(ctx context.Context, op string, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
-	if err != nil || !known {
+	if err = cmp.Or(err, s.checkSnapshot(&q, first.Scope())); err != nil || !known {
 		return wire.DelayedOpReply{}, err
 	}
+	if first.DryRun, first.Snapshot = q.DryRun, q.Snapshot; q.DryRun {
+		return s.dryRun(ctx, q, first)
+	}
 	var remoteErr error
-	if q.MessageID == "" {
+	if q.MessageID == "" && q.Snapshot == "" { // a snapshot includes no message inside a remote broker
 		if remoteErr = s.checkRemote(ctx, op, q); protocol.CodeOf(remoteErr) == protocol.CodeUnsupported {
 			return wire.DelayedOpReply{}, remoteErr
 		}
@@ -147,13 +167,13 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DelayedOpReques
 	// shard, and be released again by this same operation.
 	paused, pausedErr := s.applyToPaused(ctx, first)
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
-	reply := wire.DelayedOpReply{Count: done.Count + paused, InHandover: done.Refused}
+	reply := wire.DelayedOpReply{Count: done.Count + totalOf(paused), InHandover: done.Refused}
 	switch {
 	case err != nil, q.MessageID != "" && reply.Count+reply.InHandover > 0:
 		return reply, err
 	case q.MessageID != "":
 		remoteErr = s.checkRemote(ctx, op, q)
-	case op == shardhost.OpCancel:
+	case op == shardhost.OpCancel && q.Snapshot == "":
 		remote, err := s.queryRemote(ctx, wire.VerbDelayedPurge, queuesOf(q))
 		reply.Count += remote.Count
 		remoteErr = cmp.Or(err, shardhost.BrokersUnavailableError(remote.UnavailableBrokers))

@@ -38,12 +38,16 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, m
 }
 
 // applyToPaused releases or cancels the delayed messages that router shards hold.
-func (s *Service) applyToPaused(ctx context.Context, step shardhost.AdminBatch) (count int64, err error) {
+func (s *Service) applyToPaused(ctx context.Context, step shardhost.AdminBatch) ([]shardhost.AdminBatchResult, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
 	replies, missing, err := shardhost.QueryRouterShards[shardhost.AdminBatchResult](ctx, s.host.Conn, &s.host.Routers, step.Queue, shardhost.VerbPausedOp, step)
-	for _, reply := range replies {
-		count += reply.Count
+	return replies, cmp.Or(err, missing.Err())
+}
+
+func totalOf(results []shardhost.AdminBatchResult) (n int64) {
+	for _, r := range results {
+		n += r.Count
 	}
-	return count, cmp.Or(err, missing.Err())
+	return n
 }

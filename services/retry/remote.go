@@ -44,6 +44,9 @@ func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRe
 	case remote.Unpurgeable > 0:
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot cancel the %d delayed messages inside a broker that cannot remove them, and nothing was cancelled: "+
 			"use `waybill queue purge --delayed`, or cancel the execution", remote.Unpurgeable)
+	case remote.Count > 0 && q.DryRun:
+		return protocol.Errorf(protocol.CodeUnsupported, "remote brokers hold %d of the delayed messages, and can only cancel all that they have: "+
+			"set `delay: mesh` on the broker to store later retries in the mesh", remote.Count)
 	}
 	return err
 }

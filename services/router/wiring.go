@@ -224,13 +224,13 @@ func (s *Service) serve(ctx context.Context) error {
 		}
 		s.lifecycle.Add(e.Name, sub.Drain) // after this subscription is drained at shutdown, the other routers receive the publishes
 	}
-	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.ShardCount()}
+	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.ShardCount(), Gate: s.gate}
 	err := errors.Join(
 		mesh.Handle(s.mesh, wire.OpShardInfo, reports.ShardInfo),
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions, Pause: &s.host.pause}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions, Pause: &s.host.pause, Gate: s.gate}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.joins}).Serve(s.mesh),

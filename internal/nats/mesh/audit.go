@@ -43,7 +43,9 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 		op.Request = wire.ExecutionRequest{Execution: execution}
 	}
 	if skip, ok := op.Request.(clientwire.ExecutionSkipRequest); ok {
-		op.Request = auditlog.Skip{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSkip), All: skip.All, Messages: strings.Join(skip.MessageIDs, ",")}
+		op.Request = auditlog.Skip{
+			Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSkip), All: skip.All, Messages: strings.Join(skip.MessageIDs, ","), DryRun: skip.DryRun,
+		}
 	}
 	if signal, ok := op.Request.(clientwire.ExecutionSignalRequest); ok {
 		op.Request = auditlog.Signal{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSignal), Name: signal.Name, Replace: signal.Replace}

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -99,17 +100,36 @@ func Discard(ctx context.Context, nc *nats.Conn, s Selection) (wire.DLQOpReply, 
 // Apply sends an operation on dead letters or delayed messages to subject, once per source, and sums the replies. It
 // stops at the first error.
 func (s Selection) Apply(ctx context.Context, nc *nats.Conn, subject string) (wire.DLQOpReply, error) {
-	var sum wire.DLQOpReply
-	for _, source := range orAll(s.Sources) {
-		reply, err := mesh.Request[wire.DLQOpReply](ctx, nc, subject, wire.DLQOpRequest{
+	sum, err := s.send(ctx, nc, subject)
+	return sum.DLQOpReply, err
+}
+
+// bulkReply has the fields of the replies to operations on dead letters and on delayed messages.
+type bulkReply struct {
+	wire.DLQOpReply
+
+	Snapshot string `json:"snapshot"`
+}
+
+// send implements Apply. The snapshot of a selection is a comma-separated list with one snapshot for each source.
+func (s Selection) send(ctx context.Context, nc *nats.Conn, subject string) (sum bulkReply, _ error) {
+	sources := orAll(s.Sources)
+	given := strings.SplitN(s.Snapshot, ",", len(sources))
+	var taken []string
+	for i, source := range sources {
+		reply, err := mesh.Request[bulkReply](ctx, nc, subject, wire.DelayedOpRequest{ // a superset of wire.DLQOpRequest
 			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
-			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
+			MessageID: s.MessageID, All: s.All, Actor: s.Actor, DryRun: s.DryRun, Snapshot: given[min(i, len(given)-1)],
 		})
 		if err != nil {
 			return sum, err
 		}
 		sum.Count += reply.Count
 		sum.Refused += reply.Refused
+		if s.DryRun {
+			taken = append(taken, reply.Snapshot)
+		}
 	}
+	sum.Snapshot = strings.Join(taken, ",")
 	return sum, nil
 }

@@ -58,6 +58,6 @@ func CancelDelayed(ctx context.Context, nc *nats.Conn, s Selection) (wire.Delaye
 // delayedOp applies an operation to delayed messages. Its requests and counts are encoded like those of
 // dead letters.
 func delayedOp(ctx context.Context, nc *nats.Conn, subject string, s Selection) (wire.DelayedOpReply, error) {
-	sum, err := s.Apply(ctx, nc, subject)
-	return wire.DelayedOpReply{Count: sum.Count}, err
+	sum, err := s.send(ctx, nc, subject)
+	return wire.DelayedOpReply{Count: sum.Count, Snapshot: sum.Snapshot}, err
 }

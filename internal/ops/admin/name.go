@@ -18,6 +18,10 @@ type Selection struct {
 	MessageID string   // restricts the operation to one message
 	All       bool     // selects all queues
 	Actor     string   // identifies the requester in message histories
+	// DryRun and Snapshot are those of wire.DelayedOpRequest, and apply only to delayed messages. The Snapshot must be
+	// from a dry run with the same Sources.
+	DryRun   bool
+	Snapshot string
 }
 
 // Sources returns the sources that name refers to, in listing order. A bare name, which has no "/"

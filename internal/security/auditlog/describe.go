@@ -27,6 +27,7 @@ type Skip struct {
 	Execution string `audit:"execution"`
 	All       bool   `audit:"all"`
 	Messages  string `audit:"message"`
+	DryRun    bool
 }
 
 // Signal is the Operation.Request of a signal. It omits the value, which is application data.
@@ -124,6 +125,12 @@ func isExempt(request any) bool {
 	case wire.TaskStartRequest:
 		return q.DryRun
 	case wire.DLQEditRequest:
+		return q.DryRun
+	case wire.QueuePurgeRequest:
+		return q.DryRun
+	case wire.DelayedOpRequest:
+		return q.DryRun
+	case Skip:
 		return q.DryRun
 	case wire.ExecutionRequest:
 		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)

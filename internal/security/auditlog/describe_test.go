@@ -160,6 +160,9 @@ func TestEntry_SkipsRequestsThatAreNotChanges(t *testing.T) {
 	}{
 		"dry run":              {Operation{Request: wire.ConfigEdit{Check: true}, Reply: changed}, false},
 		"failed dry run":       {Operation{Request: wire.ConfigEdit{Check: true}, Err: refused}, false},
+		"counted purge":        {Operation{Request: wire.QueuePurgeRequest{DryRun: true}}, false},
+		"counted release":      {Operation{Request: wire.DelayedOpRequest{DryRun: true}}, false},
+		"counted skip":         {Operation{Request: Skip{DryRun: true}}, false},
 		"same configuration":   {Operation{Request: wire.ConfigEdit{}, Reply: wire.ConfigEditReply{}}, false},
 		"abandoned broker":     {Operation{Request: wire.ConfigEdit{Abandon: []string{"b"}}, Reply: wire.ConfigEditReply{}}, true},
 		"same definition":      {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}}, false},

@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -28,6 +29,15 @@ type AdminBatch struct {
 	// messages that existed when it began, even across a failover.
 	Until ledger.Key `json:"until,omitempty"`
 	Limit int        `json:"limit"`
+	// DryRun counts all selected messages in one batch, and changes nothing.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Snapshot, if set, limits the operation to the messages that a dry run has counted.
+	Snapshot string `json:"snapshot,omitempty"`
+}
+
+// Scope returns the scope of the batch's snapshot.
+func (b *AdminBatch) Scope() snapshot.Scope {
+	return snapshot.Scope{Queue: b.Queue, Topic: b.Topic, Execution: b.Execution}
 }
 
 // AdminBatchResult is the reply to an AdminBatch.
@@ -38,6 +48,8 @@ type AdminBatchResult struct {
 	// Refused counts the messages that were skipped because the operation is not allowed on them.
 	// The count is partial while More is true.
 	Refused int64 `json:"refused,omitempty"`
+	// Snapshot identifies the messages that a dry run has counted in the shard.
+	Snapshot string `json:"snapshot,omitempty"`
 }
 
 // BatchTracker counts the changes of a batch that are not yet committed to the shard's log.

@@ -31,7 +31,7 @@ const (
 	DeclaredSchedules   Feature = "declared-schedules"
 	ScheduleControls    Feature = "schedule-controls"
 	SaltedTicks         Feature = "salted-ticks"
-	TaskSnapshots       Feature = "task-snapshots"
+	Snapshots           Feature = "snapshots"
 	MetricsRole         Feature = "metrics-role"
 )
 
@@ -53,6 +53,6 @@ var features = []Requirement{
 	{DeclaredSchedules, 7, "An application declares its schedules in its code"},
 	{ScheduleControls, 7, "Operators can pause and trigger a schedule"},
 	{SaltedTicks, 7, "A tick whose run id another application has taken starts its run under another id"},
-	{TaskSnapshots, 7, "A task affects only the dead letters that its dry run has counted"},
+	{Snapshots, 7, "A bulk action affects only the messages that its dry run has counted"},
 	{MetricsRole, 7, "A user can have the role metrics, which reads only /metrics"},
 }

@@ -90,6 +90,10 @@ type ExecutionSkipRequest struct {
 	// All selects every failed item except the final stage.
 	All   bool   `json:"all,omitempty"`
 	Actor string `json:"actor,omitempty"` // self-reported; replaced by the authenticated user
+	// DryRun, with All, only counts the items. The reply has Skippable and Snapshot.
+	DryRun bool `json:"dry_run,omitempty"`
+	// Snapshot, with All, limits the skip to the items that a dry run has counted.
+	Snapshot string `json:"snapshot,omitempty"`
 }
 
 // ExecutionCloseRequest declares that an open execution has all of its input. The reply is CONFLICT if the request has an

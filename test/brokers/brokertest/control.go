@@ -222,6 +222,38 @@ func (s *suite) purgeKeepsRunningAndDelayed() {
 	equal(s, "discarded", q.Counters[wire.CountDiscarded], backlog+1)
 }
 
+// purgeKeepsToItsCount checks that a snapshot excludes new messages and those that were running, and that a remote broker
+// refuses the dry run.
+func (s *suite) purgeKeepsToItsCount() {
+	queue, spec := scope.ScopedName(s.execution, "r"), s.on("r")
+	spec.Concurrency = new(1)
+	w := s.worker(spec)
+	s.publish("r", []byte("running"))
+	running := w.next()
+	s.publish("r", []byte("scheduled"), protocol.HeaderDelayMs, "3600000")
+	s.publishNumbered(10)
+	s.await("r", "the backlog", func(q wire.QueueInfo) bool { return q.Ready == 10 && q.Delayed == 1 })
+	counted, err := request[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: queue, Delayed: true, DryRun: true})
+	s.await("r", "all messages to remain", func(q wire.QueueInfo) bool { return q.Ready == 10 && q.Delayed == 1 })
+	if s.Broker != protocol.BrokerBuiltin {
+		equal(s, "code of the dry run", protocol.CodeOf(err), protocol.CodeUnsupported)
+		running.end(protocol.Acknowledged)
+		return
+	}
+	equal(s, "error of the dry run", err, nil)
+	equal(s, "counted", [2]int64{counted.Ready, counted.Delayed}, [2]int64{10, 1})
+	s.setPaused(wire.OpQueuePause.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
+	running.end(protocol.Failed)
+	s.publish("r", []byte("scheduled later"), protocol.HeaderDelayMs, "3600000")
+	s.publishNumbered(20)
+	s.await("r", "the later messages", func(q wire.QueueInfo) bool { return q.Ready+q.Delayed == 33 && q.InFlight+q.InHandover == 0 })
+	purge := wire.QueuePurgeRequest{Queue: queue, Delayed: true, Snapshot: counted.Snapshot}
+	equal(s, "purge", mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, purge), wire.QueuePurgeReply{Queues: 1, Ready: 10, Delayed: 1})
+	s.await("r", "the later messages to remain", func(q wire.QueueInfo) bool {
+		return q.Ready+q.Delayed == 22 && q.Counters[wire.CountDiscarded] == 11
+	})
+}
+
 // purgeRetries checks that a purge deletes a delayed retry, even on a broker that cannot cancel one.
 func (s *suite) purgeRetries() {
 	queue, spec := scope.ScopedName(s.execution, "r"), s.on("r")

@@ -246,6 +246,7 @@ var parallelCases = []testCase{
 	{"List_Delayed", (*suite).listDelayed},
 	{"List_DeadLettersKeepStackAndFunction", (*suite).deadLettersKeepStackAndFunction},
 	{"Control_PurgeKeepsRunningAndDelayed", (*suite).purgeKeepsRunningAndDelayed},
+	{"Control_PurgeKeepsToItsCount", (*suite).purgeKeepsToItsCount},
 	{"Control_PurgeRetries", (*suite).purgeRetries},
 	{"Control_CancelRetry", (*suite).cancelRetry},
 	{"Capabilities", (*suite).capabilities},

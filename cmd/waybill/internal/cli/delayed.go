@@ -174,7 +174,13 @@ type delayedCancelCmd struct {
 func (c *delayedCancelCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.MessageID == "" {
-		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.counter(a, delayedKind)))
+		pin := func() (int64, error) {
+			dryRun := admin.Selection(of)
+			dryRun.DryRun = true
+			counted, err := longRequest(a, admin.CancelDelayed, dryRun)
+			return counted.Count, pinTo(&of.Snapshot, counted.Snapshot, err)
+		}
+		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", pin, of.counter(a, delayedKind)))
 	}
 	if err != nil {
 		return err

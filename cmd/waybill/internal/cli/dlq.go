@@ -282,8 +282,8 @@ func (c *selection) selectors() []wire.DLQSelector {
 }
 
 // deletion returns the confirmation for applying action to the selected messages.
-func (c *selection) deletion(a *app, action string, counter func(context.Context) (int64, error)) deletion {
-	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.Sources) }}
+func (c *selection) deletion(a *app, action string, pin func() (int64, error), counter func(context.Context) (int64, error)) deletion {
+	return deletion{action: c.describe(action), pin: pin, count: counter, check: func() error { return checkExists(a, c.Sources) }}
 }
 
 // describe returns text followed by a description of the selection, such as "no dead letters in all

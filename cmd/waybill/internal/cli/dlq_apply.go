@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -78,7 +79,8 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	if action.confirm != nil && !f.DryRun {
 		err := action.confirm.confirm(a, deletion{
 			action: discardQuestion + " that match " + abbreviate(describeSelector(&q.Selector), 200),
-			count:  action.pinningCounter(a, &q),
+			pin:    func() (int64, error) { return action.pin(a, &q) },
+			count:  func(context.Context) (int64, error) { return action.count(a, q) },
 			check:  func() error { _, err := action.count(a, q); return err },
 		})
 		if err != nil {
@@ -138,34 +140,49 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 			warnOfNeededSkip(a, selector)
 		}
 	}
-	q := wire.TaskStartRequest{All: of.All, Actor: actorName()}
-	counter := action.pinningCounter(a, &q)
-	if len(of.Sources) == 1 {
-		q.Selector = of.selectors()[0]
-	} else if len(of.Sources) > 1 {
-		counter = of.counter(a, deadLetterKind)
+	var tasks []*wire.TaskStartRequest // one for each source
+	for _, selector := range of.selectors() {
+		tasks = append(tasks, &wire.TaskStartRequest{All: of.All, Selector: selector, Actor: actorName()})
 	}
 	if err == nil && of.MessageID == "" && action.confirm != nil {
-		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, counter))
+		pin := func() (int64, error) { return action.pin(a, tasks...) }
+		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, pin, of.counter(a, deadLetterKind)))
 	}
 	if err != nil {
 		return suggestCauseFlag(err, t.What)
 	}
+	q := *tasks[0]
 	if action.kind == wire.TaskRedrive {
 		q.MaxFailedPercent = 100
 	}
-	isPinned := q.Snapshot != "" // only a task keeps to the count that the user has confirmed
-	if of.MessageID != "" || len(of.Sources) > 1 || !isPinned && !action.suitsTask(a, q) {
+	if pinned := slices.DeleteFunc(tasks, func(q *wire.TaskStartRequest) bool { return q.Snapshot == "" }); len(pinned) > 0 {
+		return action.runEach(a, pinned) // only a task keeps to the count that the user has confirmed
+	}
+	if of.MessageID != "" || len(of.Sources) > 1 || !action.suitsTask(a, q) {
 		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	started, err := action.start(a, q)
-	if protocol.CodeOf(err) == protocol.CodeLimitExceeded && !isPinned { // too many tasks are active
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many tasks are active
 		return of.apply(a, deadLetterKind, action.direct, action.past)
 	}
 	if err != nil {
 		return err
 	}
 	return action.follow(a, &started)
+}
+
+// runEach runs one task after the other.
+func (action *dlqAction) runEach(a *app, tasks []*wire.TaskStartRequest) error {
+	for _, q := range tasks {
+		started, err := action.start(a, *q)
+		if err == nil {
+			err = action.follow(a, &started)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // suitsTask reports whether the mesh can run q as a task, and whether q matches any dead letters.
@@ -181,18 +198,29 @@ func (action *dlqAction) count(a *app, q wire.TaskStartRequest) (int64, error) {
 	return t.Total, err
 }
 
-// pinningCounter returns a function that counts the dead letters of q for a confirmation. If it finds any, it limits q to
-// them, because more can fail before the user answers.
-func (action *dlqAction) pinningCounter(a *app, q *wire.TaskStartRequest) func(context.Context) (int64, error) {
-	return func(context.Context) (int64, error) {
+// pin implements deletion.pin for one or more tasks. It gives a snapshot to each task that matches dead letters, and fails
+// if there are none, because a count of 0 may mean that a broker is unavailable.
+func (action *dlqAction) pin(a *app, tasks ...*wire.TaskStartRequest) (total int64, _ error) {
+	snapshots := make([]string, len(tasks))
+	for i, q := range tasks {
 		dryRun := *q
 		dryRun.DryRun = true
 		t, err := action.start(a, dryRun)
-		if t.Total > 0 {
-			q.Snapshot = t.Snapshot
+		if err == nil && t.Total == 0 {
+			continue
 		}
-		return t.Total, err
+		if err := pinTo(&snapshots[i], t.Snapshot, err); err != nil {
+			return 0, err
+		}
+		total += t.Total
 	}
+	if total == 0 {
+		return 0, errNoSnapshot
+	}
+	for i, q := range tasks {
+		q.Snapshot = snapshots[i]
+	}
+	return total, nil
 }
 
 func (action *dlqAction) start(a *app, q wire.TaskStartRequest) (wire.Task, error) {

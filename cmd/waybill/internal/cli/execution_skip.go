@@ -28,11 +28,16 @@ func (c *executionSkipCmd) Run(a *app) error {
 		s, err := c.status(a)
 		return s.Failed, err
 	}
+	q := clientwire.ExecutionSkipRequest{MessageIDs: c.IDs, All: c.All, Actor: actorName()}
+	pin := func() (int64, error) {
+		counted, err := requestExecution(a, admin.SkipItems, c.Execution, clientwire.ExecutionSkipRequest{All: true, DryRun: true})
+		return counted.Skippable, pinTo(&q.Snapshot, counted.Snapshot, err)
+	}
 	question := confirmFlag{Yes: c.Yes || !c.All}
-	if err := question.confirm(a, deletion{action: "Continue execution " + c.Execution + " without its failed items", count: failed}); err != nil {
+	if err := question.confirm(a, deletion{action: "Continue execution " + c.Execution + " without its failed items", pin: pin, count: failed}); err != nil {
 		return err
 	}
-	s, err := requestExecution(a, admin.SkipItems, c.Execution, clientwire.ExecutionSkipRequest{MessageIDs: c.IDs, All: c.All, Actor: actorName()})
+	s, err := requestExecution(a, admin.SkipItems, c.Execution, q)
 	if err != nil {
 		return err
 	}

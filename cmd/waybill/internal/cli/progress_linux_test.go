@@ -17,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// terminal opens a pseudo-terminal. written returns the output it has received so far.
-func terminal(t *testing.T) (tty *os.File, written func() string) {
+// openTerminal opens both ends of a pseudo-terminal, which the caller must close.
+func openTerminal(t *testing.T) (master, tty *os.File) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -34,6 +34,13 @@ func terminal(t *testing.T) (tty *os.File, written func() string) {
 	if tty, err = os.OpenFile("/dev/pts/"+strconv.Itoa(number), os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
 		t.Fatal(err)
 	}
+	return master, tty
+}
+
+// terminal opens a pseudo-terminal. written returns the output it has received so far.
+func terminal(t *testing.T) (tty *os.File, written func() string) {
+	t.Helper()
+	master, tty := openTerminal(t)
 	var mu sync.Mutex
 	var all bytes.Buffer
 	var reading sync.WaitGroup

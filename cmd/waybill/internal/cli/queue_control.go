@@ -97,13 +97,24 @@ func (c *queuePurgeCmd) Run(a *app) error {
 	if id := cmp.Or(s.Execution, scope.ExecutionOf(s.Queue)); id != "" {
 		a.hintf("warning: purged messages become failed items, which can fail execution %s until you run %s", id, a.command("execution skip "+id+" --all"))
 	}
+	q := wire.QueuePurgeRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName()}
+	var counted wire.QueuePurgeReply
+	pin := func() (_ int64, err error) {
+		dryRun := q
+		dryRun.DryRun = true
+		counted, err = longRequest(a, admin.PurgeQueues, dryRun)
+		return counted.Ready + counted.Delayed, pinTo(&q.Snapshot, counted.Snapshot, err)
+	}
 	of := selection{Sources: []admin.Source{s}}
-	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
+	if err := c.confirm(a, of.deletion(a, action, pin, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
 		return err
 	}
-	q := wire.QueuePurgeRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName()}
 	return requestAndShow(a, longTimeout, admin.PurgeQueues, q, func(a *app, reply *wire.QueuePurgeReply) {
-		a.printf("purged %s from %s", plural(reply.Ready+reply.Delayed, "message", "messages"), plural(int64(reply.Queues), "queue", "queues"))
+		purged := reply.Ready + reply.Delayed
+		a.printf("purged %s from %s", plural(purged, "message", "messages"), plural(int64(reply.Queues), "queue", "queues"))
+		if n := counted.Ready + counted.Delayed - purged; n > 0 {
+			a.hintf("%s had changed state since the count; check the queue again", plural(n, "message", "messages"))
+		}
 	})
 }
 

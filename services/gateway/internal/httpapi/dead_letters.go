@@ -70,7 +70,13 @@ func (s *Selection) source() (admin.Source, error) {
 	return (&Source{s.Queue, s.Topic, s.Execution}).source()
 }
 
-type selectionInput struct{ Body Selection }
+// resolve validates s and returns its canonical form, which has one source.
+func (s *Selection) resolve() (admin.Selection, error) {
+	source, err := s.source()
+	return admin.Selection{Sources: []admin.Source{source}, MessageID: s.MessageID, All: s.All, Actor: actorHTTP}, err
+}
+
+type selectionInput[B any] struct{ Body B }
 
 func (s *queueAPI) registerDeadLetters(api huma.API) {
 	tags := []string{"dead letters"}
@@ -85,7 +91,7 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 		return wire.DLQShowRequest{MessageID: in.ID}
 	})
 	s.registerTriage(api, tags)
-	addBulkOperations(s, api, "/dead-letters/", wire.OpDLQRedrive.OperationInfo, tags, func(r wire.DLQOpReply) int64 { return r.Count }, []bulkRoute[wire.DLQOpReply]{
+	addBulkOperations(s, api, "/dead-letters/", wire.OpDLQRedrive.OperationInfo, tags, (*Selection).resolve, func(r wire.DLQOpReply) int64 { return r.Count }, []bulkRoute[wire.DLQOpReply]{
 		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", admin.Redrive},
 		{"discard-dead-letters", "discard", "Permanently delete dead letters", admin.Discard},
 	})
@@ -97,21 +103,23 @@ type bulkRoute[R any] struct {
 	apply             func(context.Context, *nats.Conn, admin.Selection) (R, error)
 }
 
-// addBulkOperations registers one POST operation under path for each route. They have the access of the operation like. count returns
-// the number of affected messages in a reply.
-func addBulkOperations[R any](s *queueAPI, api huma.API, path string, like wire.OperationInfo, tags []string, count func(R) int64, routes []bulkRoute[R]) {
+// addBulkOperations registers one POST operation under path for each route. They have the access of the operation like. resolve
+// validates a request's body, and count returns the number of affected messages in a reply.
+func addBulkOperations[B, R any](s *queueAPI, api huma.API, path string, like wire.OperationInfo, tags []string,
+	resolve func(*B) (admin.Selection, error), count func(R) int64, routes []bulkRoute[R],
+) {
 	for _, route := range routes {
 		addOperation(api, like.Role, huma.Operation{
 			OperationID: route.id, Metadata: metadataOf(like), Method: http.MethodPost, Path: path + route.verb, Tags: tags,
-			Summary: route.summary, Description: "Set exactly one field, or message_id and queue. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
-		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {
-			source, err := in.Body.source()
+			Summary: route.summary, Description: "Set exactly one of message_id, queue, topic, execution and all, or message_id and queue. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
+		}, func(ctx context.Context, in *selectionInput[B]) (*response[R], error) {
+			selected, err := resolve(&in.Body)
 			if err != nil {
 				return nil, err
 			}
-			reply, err := route.apply(ctx, s.nc, admin.Selection{Sources: []admin.Source{source}, MessageID: in.Body.MessageID, All: in.Body.All, Actor: actorHTTP})
+			reply, err := route.apply(ctx, s.nc, selected)
 			if err == nil && count(reply) == 0 {
-				err = admin.CheckExists(ctx, s.nc, source)
+				err = admin.CheckExists(ctx, s.nc, selected.Sources...)
 			}
 			return respond(reply, err)
 		})

@@ -18,13 +18,25 @@ type delayedInput struct {
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"50" doc:"Maximum number of results."`
 }
 
+// DelayedSelection selects the delayed messages to release or cancel.
+type DelayedSelection struct {
+	Selection
+	Counted
+}
+
+func (s *DelayedSelection) resolve() (admin.Selection, error) {
+	selected, err := s.Selection.resolve()
+	selected.DryRun, selected.Snapshot = s.DryRun, s.Snapshot
+	return selected, err
+}
+
 func (s *queueAPI) registerDelayed(api huma.API) {
 	tags := []string{"delayed messages"}
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-delayed", Metadata: perApplication(), Method: http.MethodGet, Path: "/delayed", Tags: tags,
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)
-	addBulkOperations(s, api, "/delayed/", wire.OpDelayedRelease.OperationInfo, tags, func(r wire.DelayedOpReply) int64 { return r.Count }, []bulkRoute[wire.DelayedOpReply]{
+	addBulkOperations(s, api, "/delayed/", wire.OpDelayedRelease.OperationInfo, tags, (*DelayedSelection).resolve, func(r wire.DelayedOpReply) int64 { return r.Count }, []bulkRoute[wire.DelayedOpReply]{
 		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", admin.ReleaseDelayed},
 		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", admin.CancelDelayed},
 	})

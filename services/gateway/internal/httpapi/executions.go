@@ -52,6 +52,8 @@ type statusInput struct {
 
 // SkipSelection is the body of a request that skips failed items.
 type SkipSelection struct {
+	Counted
+
 	MessageIDs []string `json:"message_ids,omitempty" minItems:"1" maxItems:"1000" doc:"The failed items to skip. Excludes all."`
 	All        bool     `json:"all,omitempty" doc:"Skip every failed item except the final stage."`
 }
@@ -220,6 +222,6 @@ func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[pr
 }
 
 func (s executionAPI) skip(ctx context.Context, in *skipInput) (*response[protocol.ExecutionStatus], error) {
-	q := clientwire.ExecutionSkipRequest{MessageIDs: in.Body.MessageIDs, All: in.Body.All, Actor: actorHTTP}
+	q := clientwire.ExecutionSkipRequest{MessageIDs: in.Body.MessageIDs, All: in.Body.All, Actor: actorHTTP, DryRun: in.Body.DryRun, Snapshot: in.Body.Snapshot}
 	return respond(admin.SkipItems(ctx, s.nc, in.Execution, q))
 }

@@ -20,9 +20,16 @@ type QueueSelection struct {
 	Execution string `json:"execution,omitempty" minLength:"1" doc:"Select all queues of an execution. A pause also covers its future routes."`
 }
 
+// Counted holds the fields that limit a bulk action to the messages that a user has confirmed.
+type Counted struct {
+	DryRun   bool   `json:"dry_run,omitempty" doc:"Only count the messages. The response has a snapshot, or is UNSUPPORTED if the action cannot be limited to them, as on a remote broker."`
+	Snapshot string `json:"snapshot,omitempty" minLength:"1" doc:"The snapshot from a dry run with the same selection. The action then affects only messages that the dry run has counted."`
+}
+
 // PurgeSelection selects the messages to purge.
 type PurgeSelection struct {
 	QueueSelection
+	Counted
 	Delayed bool `json:"delayed,omitempty" doc:"Also delete the delayed messages."`
 }
 
@@ -92,6 +99,7 @@ func (s *queueAPI) purge(ctx context.Context, in *purgeInput) (*response[wire.Qu
 	}
 	return respond(admin.PurgeQueues(ctx, s.nc, wire.QueuePurgeRequest{
 		Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Delayed: in.Body.Delayed, Actor: actorHTTP,
+		DryRun: in.Body.DryRun, Snapshot: in.Body.Snapshot,
 	}))
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -35,6 +36,7 @@ type API struct {
 	Local func(index int) *Table
 	// Pause is the pause of this router's shards, or nil.
 	Pause *pause.State
+	Gate  *format.Gate
 }
 
 // Serve adds the endpoints to s.

@@ -69,7 +69,8 @@ func (q *request) apply(ctx context.Context) (protocol.ExecutionStatus, error) {
 			return status, err
 		}
 	}
-	if err := q.skip(ctx); err != nil {
+	counted, err := q.skip(ctx)
+	if err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	isDuplicate, err := q.signal(ctx)
@@ -77,7 +78,7 @@ func (q *request) apply(ctx context.Context) (protocol.ExecutionStatus, error) {
 		return protocol.ExecutionStatus{}, err
 	}
 	status, err := q.await(ctx)
-	status.IsDuplicate = isDuplicate
+	status.IsDuplicate, status.Skippable, status.Snapshot = isDuplicate, counted.items, counted.snapshot
 	if (q.Close != nil || q.Cancel) && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
 		if _, err := statusRequest(q.table, q.Execution).await(ctx); err == nil {

@@ -1,12 +1,14 @@
 package execution
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	dryrun "github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -18,10 +20,13 @@ func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipReq
 	if q.All == (len(q.MessageIDs) > 0) || len(q.MessageIDs) > item.MaxBatch {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "nothing or too much selected to skip: set either all, or 1 to %d message_ids", item.MaxBatch)
 	}
-	if err := shardhost.CheckActor(q.Actor); err != nil {
+	if !q.All && (q.DryRun || q.Snapshot != "") {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "dry_run and snapshot cannot be combined with message_ids, and nothing was skipped: set all instead")
+	}
+	if err := cmp.Or(shardhost.CheckActor(q.Actor), dryrun.Scope{Execution: id}.Check(a.Gate.Require, q.DryRun, q.Snapshot)); err != nil {
 		return none, err
 	}
-	request := wire.ExecutionRequest{Execution: id, SkipAll: q.All}
+	request := wire.ExecutionRequest{Execution: id, SkipAll: q.All, SkipDryRun: q.DryRun, SkipSnapshot: q.Snapshot}
 	for _, text := range q.MessageIDs {
 		parsed, err := uuid.Parse(text)
 		if err != nil {
@@ -41,22 +46,38 @@ type skipper struct {
 	done      func()
 }
 
-// skip returns once the skips that q requests, if any, are committed.
-func (q *request) skip(ctx context.Context) error {
+// skippable is the result of a skip's dry run.
+type skippable struct {
+	items    int64
+	snapshot string
+}
+
+// skip returns once the skips that q requests, if any, are committed. Only a dry run has a result.
+func (q *request) skip(ctx context.Context) (skippable, error) {
 	t := q.table
 	if !q.SkipAll && len(q.Skip) == 0 {
-		return nil
+		return skippable{}, nil
 	}
-	var refusal error
+	scope := dryrun.Scope{Execution: q.Execution}
+	counted, refusal := scope.Decode(q.SkipSnapshot)
+	if refusal != nil {
+		return skippable{}, refusal
+	}
+	var result skippable
 	err := t.Shard.Call(ctx, func(done func()) {
 		start := func() {
-			s := &skipper{table: t, run: t.lookup(q.Execution), request: &q.ExecutionRequest, done: done}
+			s := &skipper{table: t, run: t.lookup(q.Execution), request: &q.ExecutionRequest, selection: item.Selection{Counted: counted}, done: done}
 			var first []*ledger.Entry
 			if refusal = t.checkRequest(s.run, q.Sender); refusal != nil {
 				done()
 				return
 			}
-			first, refusal = s.selectFirst()
+			if first, refusal = s.selectFirst(); q.SkipDryRun && refusal == nil {
+				result.items, counted = t.Items.Count(q.Execution)
+				result.snapshot, refusal = scope.Encode(counted)
+				done()
+				return
+			}
 			s.run.skips++
 			s.step(first)
 		}
@@ -68,9 +89,9 @@ func (q *request) skip(ctx context.Context) error {
 		}
 	})
 	if err != nil {
-		return err
+		return skippable{}, err
 	}
-	return refusal
+	return result, refusal
 }
 
 // skipAll starts to skip all failed items of r.

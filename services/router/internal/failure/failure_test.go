@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -378,4 +380,26 @@ func TestPausedAdmin_RepliesAfterCommit(t *testing.T) {
 		shardtest.Equal(t, "affected messages", <-committed, 1)
 		shardtest.Equal(t, "store", f.Builtin.Ops(), want)
 	}
+}
+
+func TestPausedAdmin_KeepsToSnapshot(t *testing.T) {
+	f := newFixture(t)
+	admin := PausedAdmin{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker}
+	f.Backlog.Pause(f.NewEntry(f.Builtin, "q", 0, "a"))
+	running := f.NewEntry(f.Builtin, "q", 0, "running")
+	f.Backlog.Pause(f.NewEntry(f.Builtin, "q", 0, "b"))
+	step := shardhost.AdminBatch{Action: shardhost.OpCancel, Queue: "q"}
+	counted, err := admin.Count(&step)
+	shardtest.Equal(t, "error of the count", err, nil)
+	shardtest.Equal(t, "counted messages", counted.Count, 2)
+	f.Backlog.Pause(running)
+	f.Backlog.Pause(f.NewEntry(f.Builtin, "q", 0, "later"))
+	step.Snapshot = counted.Snapshot
+	shardtest.Equal(t, "error", admin.Apply(&step, func(int64) {}), nil)
+	var kept []string
+	for _, e := range f.Backlog.PausedIn("q") {
+		kept = append(kept, string(f.Builtin.Message(e).Body))
+	}
+	slices.Sort(kept)
+	shardtest.Equal(t, "kept messages", strings.Join(kept, " "), "later running")
 }

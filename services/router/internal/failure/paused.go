@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -69,12 +70,36 @@ func (pa *PausedAdmin) candidates(queueName, execution string) []*broker.Entry {
 	}
 }
 
+// snapshotName returns the name under which a snapshot holds e. That of its queue holds the ready messages.
+func snapshotName(e *broker.Entry) string { return "paused " + e.Queue.Name }
+
+// Count returns the number and the snapshot of the paused messages that step selects.
+func (pa *PausedAdmin) Count(step *shardhost.AdminBatch) (result shardhost.AdminBatchResult, err error) {
+	counted := snapshot.Set{}
+	byKey := func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) }
+	for _, e := range slices.SortedFunc(slices.Values(pa.candidates(step.Queue, step.Execution)), byKey) {
+		if shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
+			keys := counted[snapshotName(e)]
+			keys.Add(e.Key, false)
+			counted[snapshotName(e)] = keys
+			result.Count++
+		}
+	}
+	result.Snapshot, err = step.Scope().Encode(counted)
+	return result, err
+}
+
 // Apply releases or cancels the paused messages that step selects. Once the changes are committed,
 // it calls committed with the number of affected messages.
 func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed func(n int64)) error {
+	counted, err := step.Scope().Decode(step.Snapshot)
+	if err != nil {
+		return err
+	}
 	released, cancelled := 0, 0
 	for _, e := range pa.Backlog.ExtractPaused(pa.candidates(step.Queue, step.Execution), func(e *broker.Entry) bool {
-		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution)
+		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) &&
+			counted.Allows(snapshotName(e), e.Key)
 	}) {
 		pa.Backlog.RecordDelaySpan(e)
 		switch {

@@ -188,6 +188,9 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 	if err := shardhost.CheckDelayedOp(step.Action); err != nil {
 		return shardhost.AdminBatchResult{}, err
 	}
+	if step.DryRun {
+		return callShard(ctx, o, func(sh *shard, done func(shardhost.AdminBatchResult, error)) { done(sh.pausedAdmin.Count(&step)) })
+	}
 	n, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
 		if step.Action == shardhost.OpCancel && step.Queue != "" { // the retry service stores no results
 			sh.results.MarkUncertain(step.Queue)

@@ -168,16 +168,71 @@ async function purgeWarnsAndIsTheCause(page) {
   await see(page, "No ready messages");
   await click(page, "Purge");
   await see(page.getByRole("dialog"), "This can fail the execution import");
+  await see(page.getByRole("dialog"), "0 messages counted");
+  assert.ok(await page.getByRole("button", { name: "Purge 0 messages" }).isDisabled());
+  await confirm(page, "Back");
   await api(page, "/executions/import/skip", { all: true });
   await publish(page, "import/parse", 1, 15);
   await tile(page, "Ready", 15);
   await rows(page, 10);
-  await see(page.getByRole("dialog"), "currently 15");
-  await inspect(page, "consistency-purge");
   await api(page, "/executions/import/close", {});
-  await confirm(page, "Purge queue");
+  await click(page, "Purge");
+  await confirm(page, "Purge 15 messages");
   await open(page, "executions/import");
   await see(page, "(15 items have failed); the queue of stage parse was purged by admin");
+}
+
+/** @param {Page} page */
+async function purgeAndReleaseKeepToTheirCounts(page) {
+  const queue = "/queue/mail/send";
+  const dialog = page.getByRole("dialog");
+  /** @type {(n: number, total: number) => Promise<void>} */
+  const schedule = async (n, total) => {
+    await publish(page, "mail/send", 1, n, { "Waybill-Delay-Ms": "3600000" });
+    await tile(page, "Delayed", total);
+  };
+  await publish(page, "mail/send", 1, 10);
+  await open(page, `queues/${encodeURIComponent(queue)}?state=delayed`);
+  await schedule(2, 2);
+  await click(page, "Purge");
+  await see(dialog, "Purge 10 messages");
+  await dialog.getByRole("checkbox").check();
+  await see(dialog, "Purge 12 messages");
+  await publish(page, "mail/send", 11, 30);
+  await schedule(3, 5);
+  await tile(page, "Ready", 30);
+  await inspect(page, "consistency-purge");
+  await confirm(page, "Purge 12 messages");
+  await see(page, "Purged 12 messages");
+  await tile(page, "Ready", 20);
+  await tile(page, "Delayed", 3);
+  const { messages } = await api(page, `/queues/peek?queue=${queue}&limit=1`);
+  assert.deepEqual(JSON.parse(atob(messages[0].payload)), { order: 11 });
+
+  await click(page, "Release all");
+  await see(dialog, "Release 3 messages");
+  await schedule(4, 7);
+  await inspect(page, "consistency-release");
+  await confirm(page, "Release 3 messages");
+  await tile(page, "Ready", 23);
+  await tile(page, "Delayed", 4);
+
+  // A remote broker and a mesh with an older instance refuse the dry run.
+  expectedErrors.push(/status of 501/);
+  const detail = `queue ${queue} is on a remote broker, which cannot limit a purge to counted messages`;
+  await page.route(
+    "**/queues/purge",
+    (route) => route.fulfill({ status: 501, json: { code: "UNSUPPORTED", detail } }),
+    {
+      times: 1,
+    },
+  );
+  await click(page, "Purge");
+  await see(dialog, "This also affects messages that arrive before you confirm");
+  await see(dialog, detail);
+  await inspect(page, "consistency-purge-unlimited");
+  await confirm(page, "Purge all messages");
+  await see(page, "Purged 23 messages");
 }
 
 /** @param {Page} page */
@@ -187,8 +242,10 @@ async function skipKeepsToItsCount(page) {
   await open(page, "executions/partial");
   await see(page, "2 to redrive or skip");
   await click(page, "Skip all");
+  await see(page.getByRole("dialog"), "Skip 2 items");
   await publish(page, "partial/charge", 3, 3);
   await deadLetters(page, "execution=partial", 3);
+  await inspect(page, "consistency-skip");
   await confirm(page, "Skip 2 items");
   await see(page, "1 to redrive or skip · 2 skipped");
   await open(page, `messages/${first.message_id}`);
@@ -249,6 +306,7 @@ await run(async (page) => {
     selectionSpansPages,
     selectionSeparatesSubscribers,
     purgeWarnsAndIsTheCause,
+    purgeAndReleaseKeepToTheirCounts,
     skipKeepsToItsCount,
     logoutEndsCopies,
     teamReleasesDelayedMessage,

@@ -105,7 +105,7 @@ await run(async (page) => {
   await main.getByRole('button', { name: 'Cancel' }).first().click();
   await confirm(page, 'Cancel message');
   await click(main, 'Purge');
-  await confirm(page, 'Purge queue');
+  await confirm(page, 'Purge 39 messages');
   await see(page, 'Purged 39 messages');
   await see(main, 'No ready messages');
 
@@ -117,7 +117,7 @@ await run(async (page) => {
   await main.getByRole('button', { name: 'Release', exact: true }).first().click();
   await see(main, '10 messages');
   await click(main, 'Release all');
-  await confirm(page, 'Release messages');
+  await confirm(page, 'Release 10 messages');
   await see(main, 'No delayed messages');
 
   await click(page, 'Executions', 'link');

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -33,6 +34,7 @@ type Coordinator struct {
 	Conn *nats.Conn
 	// ShardCount is the number of router shards.
 	ShardCount int
+	Gate       *format.Gate
 }
 
 // Serve adds the coordinator's endpoints to s.
@@ -72,11 +74,14 @@ func (c *Coordinator) pauseWith(verb string) func(context.Context, wire.QueuePau
 
 func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum wire.QueuePurgeReply, err error) {
 	selector := wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor)); err != nil {
+	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor), scopeOf(&r).Check(c.Gate.Require, r.DryRun, r.Snapshot)); err != nil {
 		return sum, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
+	if r.DryRun {
+		return c.dryRun(ctx, selector, &r)
+	}
 	purgeReady := func() error {
 		replies, err := send[wire.QueuePurgeReply](ctx, c, selector, VerbPurge, r)
 		sum.Queues = 0
@@ -90,10 +95,10 @@ func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum 
 	}
 	if err == nil && r.Delayed {
 		var delayed wire.DelayedOpReply
-		delayed, err = mesh.Call(ctx, c.Conn, wire.OpDelayedCancel, wire.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
+		delayed, err = c.cancelDelayed(ctx, &r)
 		sum.Delayed = delayed.Count
 	}
-	if err == nil && r.Delayed {
+	if err == nil && r.Delayed && r.Snapshot == "" {
 		err = purgeReady() // delayed messages may have become due in the meantime
 	}
 	if n := sum.Ready + sum.Delayed; err != nil && n > 0 {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -46,8 +47,15 @@ type Purger struct {
 // r.Delayed is set, it also waits for the delayed messages that a broker cannot remove, and deletes
 // them when they are due. The caller deletes all other delayed messages.
 func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.QueuePurgeReply, error) {
+	if r.DryRun {
+		return pg.dryRun(ctx, &r)
+	}
+	counted, err := scopeOf(&r).Decode(r.Snapshot)
+	if err != nil {
+		return wire.QueuePurgeReply{}, err
+	}
 	var selected []*queue.Queue
-	err := pg.Exec(ctx, func() {
+	err = pg.Exec(ctx, func() {
 		selected = pg.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
 		for _, q := range selected {
 			pg.Note(q.Name, r.Actor, r.Execution != "")
@@ -58,7 +66,7 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 	}
 	reply := wire.QueuePurgeReply{Queues: len(selected)}
 	for _, q := range selected {
-		p := &purge{Purger: pg, delayed: r.Delayed}
+		p := &purge{Purger: pg, delayed: r.Delayed, counted: counted}
 		err := pg.whileHeld(ctx, q.Name, func(held *queue.Queue) error { return p.run(ctx, held) })
 		reply.Ready += p.deleted
 		if err != nil {
@@ -73,6 +81,7 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 type purge struct {
 	*Purger
 	delayed    bool
+	counted    snapshot.Set
 	deleted    int64
 	outbox     *outbox.Purge
 	hasDelayed bool // a broker has reported delayed messages
@@ -85,6 +94,9 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	// After a failover, it takes at most the workers' liveness timeout to learn which messages are still running.
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
+	}
+	if p.counted != nil {
+		return p.discardCounted(ctx, q)
 	}
 	if err := p.Exec(ctx, func() { p.outbox = p.Outbox.BeginPurge(q) }); err != nil {
 		return err

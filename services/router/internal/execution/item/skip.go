@@ -5,6 +5,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -43,7 +44,25 @@ func (t *Table) Select(execution string, ids []protocol.MessageID) (selected []*
 }
 
 // Selection selects, in batches, all items of an execution that had failed at its first use, except the final stage.
-type Selection struct{ newest ledger.Key }
+type Selection struct {
+	// Counted, if not nil, limits the selection to the items that Count has returned.
+	Counted snapshot.Set
+
+	newest ledger.Key
+}
+
+func isSkippable(e *ledger.Entry) bool { return !e.IsLeaving() && !flags(e.Generation).has(flagFinal) }
+
+// Count returns the number of an execution's failed items that can be skipped, and the keys of their records.
+func (t *Table) Count(execution string) (n int64, counted snapshot.Set) {
+	var newest ledger.Key
+	for _, e := range t.Ledger.RecordsOf(execution, ledger.RecordFailure) {
+		if isSkippable(e) {
+			n, newest = n+t.recordOf(e).items, max(newest, e.Key)
+		}
+	}
+	return n, snapshot.Set{execution: snapshot.Through(newest)}
+}
 
 // Next returns the records of the next batch, or nil at the end. The previous batch must have been skipped.
 func (t *Table) Next(execution string, s *Selection) (selected []*ledger.Entry) {
@@ -54,8 +73,8 @@ func (t *Table) Next(execution string, s *Selection) (selected []*ledger.Entry) 
 		}
 	}
 	for _, e := range all {
-		// A merge gives old items a new key.
-		if f := flags(e.Generation); !e.IsLeaving() && !f.has(flagFinal) && (e.Key <= s.newest || f.has(flagAnonymous)) {
+		// A merge gives old items a new key. Counted excludes such a record, because it may also have uncounted items.
+		if isSkippable(e) && (e.Key <= s.newest || flags(e.Generation).has(flagAnonymous)) && s.Counted.Allows(execution, e.Key) {
 			if selected = append(selected, e); len(selected) == MaxBatch {
 				break
 			}

@@ -1,5 +1,6 @@
 import { get, post } from '../lib/api.js';
-import { openDialog, perform } from '../lib/dialog.js';
+import { openCountedDialog, reportAffected } from '../lib/counted.js';
+import { perform } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { label, plural, queueName } from '../lib/format.js';
 import { live } from '../lib/live.js';
@@ -15,11 +16,14 @@ export const delayedPage = ({ query, signal }) => [
 export const release = async (selection) => `Released ${plural((await post('/delayed/release', selection)).count, 'message')}`;
 
 /** Asks whether to release the delayed messages of one queue, or of all queues. */
-export const releaseAll = (queue) => openDialog({
-  title: `Release all delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
-  content: h('p', 'Retries and scheduled messages become ready immediately, including those that are delayed before you confirm. This does not consume an attempt.'),
-  confirm: 'Release messages',
-  submit: () => release(queue ? { queue } : { all: true }),
+export const releaseAll = (queue) => openCountedDialog({
+  title: `Release the delayed messages${queue ? ` of ${queueName(queue)}` : ''}?`,
+  content: h('p', 'Retries and scheduled messages become ready immediately. This does not consume an attempt.'),
+  verb: 'Release',
+  path: '/delayed/release',
+  request: () => (queue ? { queue } : { all: true }),
+  countOf: (reply) => reply.count,
+  report: (reply, counted) => reportAffected('Released', reply.count, counted),
 });
 
 function delayedCard(after, signal) {

@@ -1,6 +1,7 @@
 // The awaited signals, the failed items and the waiting joins of an execution.
 
 import { APIError, post } from '../lib/api.js';
+import { openCountedDialog } from '../lib/counted.js';
 import { openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { label, number, plural } from '../lib/format.js';
@@ -79,28 +80,17 @@ export function untakenSignalsCard(e) {
   }));
 }
 
-/** Returns the IDs of the items that can be skipped, or undefined if the status does not identify all failed items. */
-function skippableIDs({ failed, failures }) {
-  const items = failures.filter((item) => !item.skipped);
-  return items.length === failed && items.every((item) => item.message_id) ? items.filter(canSkip).map((item) => item.message_id) : undefined;
-}
-
 /** Opens the dialog that skips one failed item or, without an id, all of them. */
-function skip(e, id) {
-  const ids = id ? [id] : skippableIDs(e);
-  openDialog({
-    title: id ? 'Skip this item?' : 'Skip all failed items?',
-    content: [
-      id ? h('p.mono', id) : h('p', `${e.execution} has ${plural(e.failed, 'failed item')}.`, !ids && ' Items that fail before you confirm are skipped too.'),
-      h('p', 'The execution continues with partial data. A skip is final: the dead letter stays readable, but cannot be redriven.'),
-    ],
-    confirm: id ? 'Skip item' : `Skip ${ids ? plural(ids.length, 'item') : 'all items'}`,
-    style: 'destructive',
-    submit: async () => {
-      const status = await post(`/executions/${encodeURIComponent(e.execution)}/skip`, ids ? { message_ids: ids } : { all: true });
-      return `${e.execution} has ${plural(status.skipped ?? 0, 'skipped item')}`;
-    },
-  });
+function skip({ execution }, id) {
+  const path = `/executions/${encodeURIComponent(execution)}/skip`;
+  const effect = h('p', 'The execution continues with partial data. A skip is final: the dead letter stays readable, but cannot be redriven.');
+  const report = (status) => `${execution} has ${plural(status.skipped ?? 0, 'skipped item')}`;
+  const style = 'destructive';
+  if (id) {
+    openDialog({ title: 'Skip this item?', content: [h('p.mono', id), effect], confirm: 'Skip item', style, submit: () => post(path, { message_ids: [id] }).then(report) });
+  } else {
+    openCountedDialog({ title: `Skip the failed items of ${execution}?`, content: effect, verb: 'Skip', noun: 'item', style, path, request: () => ({ all: true }), countOf: (status) => status.skippable ?? 0, report });
+  }
 }
 
 function itemLink({ message_id: id, kind }) {

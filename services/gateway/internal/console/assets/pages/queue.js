@@ -1,6 +1,7 @@
 import { APIError, get, post, session } from '../lib/api.js';
 import { addSample, latencyCharts, trafficCharts } from '../lib/chart.js';
-import { openDialog, perform } from '../lib/dialog.js';
+import { openCountedDialog, reportAffected } from '../lib/counted.js';
+import { perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
 import { backoff, bytes, duration, executionOf, number, plural, queueName } from '../lib/format.js';
 import { live, poll } from '../lib/live.js';
@@ -14,14 +15,13 @@ export function queuePage({ id: queue, signal }) {
   const header = h('div');
   const charts = trafficCharts();
   const details = h('div.stack');
-  const purgeCounts = { ready: h('span'), delayed: h('span') }; // they stay current while the dialog is open
   let messages;
   let policy; // of a named queue
   const showHeader = (q) => update(header, pageHeader({
     title: queueName(queue),
     parent: { title: 'Queues', href: href('queues') },
     description: q && h('span.badges', [queueKind(q), q.type, !q.unknown?.includes('consumers') && plural(q.consumers, 'consumer'), !q.unknown && bytes(q.bytes), backoff(q.effective ?? policy)].filter(Boolean).join(' · '), queueBadges(q)),
-    actions: q && queueActions(q, purgeCounts),
+    actions: q && queueActions(q),
   }));
   let samples = [];
   const load = async () => {
@@ -38,7 +38,6 @@ export function queuePage({ id: queue, signal }) {
     messages ??= messagesCard(queue, signal);
     if (!details.hasChildNodes()) details.append(charts, session.applications ? '' : liveLatencies(queue, signal), messages, optionsCard(queue, signal));
     messages.follow(q);
-    for (const [state, element] of Object.entries(purgeCounts)) update(element, depth(q, state, number));
     return [incompleteNotice(page), queueNotices(q), queueTiles(q)];
   };
   showHeader();
@@ -80,24 +79,25 @@ const queueTiles = (q) => tiles([
   { name: 'Dead letters', series: 'dead', value: depth(q, 'dead', number), note: 'Show by cause →', url: href('dead-letters', { queue: q.queue }) },
 ]);
 
-function queueActions(q, counts) {
+function queueActions(q) {
   const { queue, paused } = q;
   const name = queueName(queue);
   const change = (verb, done) => () => perform(() => post(`/queues/${verb}`, { queue }).then(() => `${done} ${name}`));
-  const purge = () => openDialog({
+  const countOf = (reply) => reply.ready + reply.delayed;
+  const purge = () => openCountedDialog({
     title: `Purge ${name}?`,
     content: [
-      h('p', 'This permanently deletes all messages that are ready when you confirm, currently ', counts.ready, '. Messages in flight and dead letters are kept.'),
-      h('label.checkbox', h('input', { type: 'checkbox', name: 'delayed' }), h('span', 'Also delete the delayed messages, currently ', counts.delayed)),
+      h('p', 'This permanently deletes the ready messages. Messages in flight and dead letters are kept.'),
+      h('label.checkbox', h('input', { type: 'checkbox', name: 'delayed' }), h('span', 'Also delete the delayed messages')),
       executionOf(queue) && notice('warn', `This can fail the execution ${executionOf(queue)}`,
         'Each purged message becomes a failed item that cannot be redriven. Beyond the failure budget of the stage, the execution cannot succeed until you skip them on its page.'),
     ],
-    confirm: 'Purge queue',
+    verb: 'Purge',
     style: 'destructive',
-    submit: async (values) => {
-      const deleted = await post('/queues/purge', { queue, delayed: 'delayed' in values });
-      return `Purged ${plural(deleted.ready + deleted.delayed, 'message')}`;
-    },
+    path: '/queues/purge',
+    request: (values) => ({ queue, delayed: 'delayed' in values }),
+    countOf,
+    report: (reply, counted) => reportAffected('Purged', countOf(reply), counted),
   });
   return [
     paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
