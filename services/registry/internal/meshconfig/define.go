@@ -37,9 +37,11 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	if err := access.CheckJobs(user, q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, change: func(now *State) (config.Document, error) {
-		return patchDefinition(now, q)
-	}})
+	// Clients repeat their definitions freely. If each polled all shards while a router starts, they could starve it.
+	edit, err := m.editConfig(ctx, configEdit{
+		by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, confirmsOnlyChange: true,
+		change: func(now *State) (config.Document, error) { return patchDefinition(now, q) },
+	})
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}

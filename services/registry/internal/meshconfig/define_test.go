@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
@@ -24,4 +25,22 @@ func TestCheckShare_LeavesRoomForOtherUsers(t *testing.T) {
 		}
 	}
 	registrytest.Equal(t, "definitions of 104 bytes by two users", []int{fill("a"), fill("b")}, []int{33, 4})
+}
+
+func TestDefine_RepeatedDefinitionContactsOnlyItsShard(t *testing.T) {
+	env := registrytest.New(t)
+	m := newManager(t, env, Options{})
+	serveShard(t, env, 0, 0)
+	request := protocol.DefineRequest{Queue: "mail"}
+	_, err := m.Define(t.Context(), request)
+	registrytest.NoError(t, err)
+
+	requests, err := env.Conn.SubscribeSync(wire.SubjectRouterShard + ">")
+	registrytest.NoError(t, err)
+	_, err = m.Define(t.Context(), request)
+	registrytest.NoError(t, err)
+	registrytest.NoError(t, env.Conn.Flush())
+	n, _, err := requests.Pending()
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "requests to shards", n, 1)
 }

@@ -28,6 +28,8 @@ type configEdit struct {
 	abandon   []string // names of brokers that may be retired although they hold messages
 	retire    []string // ids of empty brokers to retire
 	undeclare string   // named queue whose declaration is removed
+	// confirmsOnlyChange skips the confirmation by all shards if the edit changes nothing.
+	confirmsOnlyChange bool
 	// creator, if set, is the user toward whose limit the added queues count.
 	creator *wire.User
 	// change returns the new document. It must not modify the document in now.
@@ -66,7 +68,7 @@ func (m *Manager) editConfig(ctx context.Context, e configEdit) (editResult, err
 			m.cache(edit.after)
 			m.broadcastConfig(edit.after)
 		}
-		if m.isOffline() {
+		if m.isOffline() || e.confirmsOnlyChange && edit.after == edit.before {
 			return edit, nil
 		}
 		err = m.confirmConfig(ctx, &edit, e.purge)
