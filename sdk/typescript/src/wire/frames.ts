@@ -18,37 +18,41 @@ const flags = {
 };
 const noHeaders = Object.freeze({});
 
-export interface WireDelivery {
-  readonly subscription: string;
-  readonly token: string;
-  readonly id: string;
-  readonly attempt: number;
-  readonly generation: number;
-  readonly maxRetries: number;
-  readonly timeoutMs: number;
-  readonly priority: number;
-  readonly group: string;
-  readonly headers: Readonly<Record<string, string>>;
-  readonly data: Buffer;
-  readonly isUnsampled: boolean;
-  readonly isFifo: boolean;
+/** One item of a delivery frame. Only its decoder sets the flags and the optional fields. */
+export class WireDelivery {
+  isUnsampled = false;
+  isFifo = false;
   /** The traceparent header names the router's span for this delivery. */
-  readonly isTraced: boolean;
+  isTraced = false;
   /** The message's trace is full, so the handler's span is the root of a linked one. */
-  readonly startsTrace?: boolean;
-  readonly keepsResult?: boolean;
+  startsTrace? = false;
+  keepsResult? = false;
   /** Set only for a subscription to all executions. */
-  readonly execution?: string | undefined;
+  execution?: string | undefined;
   /** The maximum payload size of a follow-up in bytes, unless it is the default. */
-  readonly payloadLimit?: number | undefined;
+  payloadLimit?: number | undefined;
   /** The mesh's default for a subscription without a concurrency. Prefetched deliveries exceed it. */
-  readonly concurrency?: number | undefined;
+  concurrency?: number | undefined;
   /** NATS must have received the signal `started` before the handler starts. */
-  readonly reportsStart?: boolean;
+  reportsStart? = false;
   /** The router has sent the delivery beyond the concurrency. */
-  readonly isPrefetched?: boolean;
+  isPrefetched? = false;
   /** Set if only a join needs the result: the route of that join's message. */
-  readonly joinRoute?: string | undefined;
+  joinRoute?: string | undefined;
+
+  constructor(
+    readonly subscription: string,
+    readonly token: string,
+    readonly id: string,
+    readonly attempt: number,
+    readonly generation: number,
+    readonly maxRetries: number,
+    readonly timeoutMs: number,
+    readonly priority: number,
+    readonly group: string,
+    readonly headers: Readonly<Record<string, string>>,
+    readonly data: Buffer,
+  ) {}
 }
 
 type Outcome =
@@ -137,42 +141,32 @@ class Reader {
   }
 
   delivery(): WireDelivery {
-    const subscription = this.text();
-    const token = this.text();
-    const id = this.uuid();
-    const attempt = this.number();
-    const generation = this.number();
-    const maxRetries = this.number();
-    const timeoutMs = this.number();
-    const priority = this.number();
-    const group = this.text();
-    const headers = this.headers();
-    const data = this.buffer.subarray(this.skip(this.number()), this.offset);
+    const wire = new WireDelivery(
+      this.text(), // subscription
+      this.text(), // token
+      this.uuid(),
+      this.number(), // attempt
+      this.number(), // generation
+      this.number(), // maxRetries
+      this.number(), // timeoutMs
+      this.number(), // priority
+      this.text(), // group
+      this.headers(),
+      this.buffer.subarray(this.skip(this.number()), this.offset),
+    );
     const bits = this.offset < this.end ? this.number() : 0;
-    return {
-      subscription,
-      token,
-      id,
-      attempt,
-      generation,
-      maxRetries,
-      timeoutMs,
-      priority,
-      group,
-      headers,
-      data,
-      isUnsampled: (bits & flags.unsampled) !== 0,
-      isFifo: (bits & flags.fifo) !== 0,
-      isTraced: (bits & flags.traced) !== 0,
-      startsTrace: (bits & flags.startsTrace) !== 0,
-      keepsResult: (bits & flags.keepsResult) !== 0,
-      execution: bits & flags.execution ? this.text() : undefined,
-      payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
-      concurrency: bits & flags.concurrency ? this.number() : undefined,
-      joinRoute: bits & flags.joinRoute ? this.text() : undefined,
-      reportsStart: (bits & flags.reportStart) !== 0,
-      isPrefetched: (bits & flags.prefetched) !== 0,
-    };
+    wire.isUnsampled = (bits & flags.unsampled) !== 0;
+    wire.isFifo = (bits & flags.fifo) !== 0;
+    wire.isTraced = (bits & flags.traced) !== 0;
+    wire.startsTrace = (bits & flags.startsTrace) !== 0;
+    wire.keepsResult = (bits & flags.keepsResult) !== 0;
+    wire.reportsStart = (bits & flags.reportStart) !== 0;
+    wire.isPrefetched = (bits & flags.prefetched) !== 0;
+    if (bits & flags.execution) wire.execution = this.text();
+    if (bits & flags.payloadLimit) wire.payloadLimit = this.number();
+    if (bits & flags.concurrency) wire.concurrency = this.number();
+    if (bits & flags.joinRoute) wire.joinRoute = this.text();
+    return wire;
   }
 }
 

@@ -2,6 +2,7 @@
 // than per byte, so a run is one flat array, and the payloads of a batch share one buffer.
 
 import type { Invocation } from "../client/invoke.js";
+import { WireDelivery } from "../wire/frames.js";
 import { isNode } from "./runtime.js";
 
 /** The format of a process's channel. Bun and Deno cannot send Tinypool's own messages in the binary one. */
@@ -47,27 +48,16 @@ export function decodeBatch({ tasks, payloads }: Batch): Task[] {
       token, attempt, generation, keepsResult, joinRoute,
       maxRetries, timeoutMs, payloadLimit, maxPayload,
     ] = task;
+    const data = bytes.subarray(offset, offset + size);
     offset += size;
-    const wire = {
-      subscription: "",
-      token,
-      id,
-      attempt,
-      generation,
-      maxRetries,
-      timeoutMs,
-      priority,
-      group,
-      headers,
-      data: bytes.subarray(offset - size, offset),
-      isUnsampled: false,
-      isFifo: false,
-      isTraced: false,
-      keepsResult,
-      joinRoute: joinRoute || undefined,
-      execution: execution || undefined,
-      payloadLimit: payloadLimit || undefined,
-    };
+    // biome-ignore format: one argument per line would hide the rest of the function
+    const wire = new WireDelivery(
+      "", token, id, attempt, generation, maxRetries, timeoutMs, priority, group, headers, data,
+    );
+    wire.keepsResult = keepsResult;
+    wire.joinRoute = joinRoute || undefined;
+    wire.execution = execution || undefined;
+    wire.payloadLimit = payloadLimit || undefined;
     const invocation = { source, origin: { route: route || undefined }, wire, maxPayload };
     return { id: runId, startBy: startBy ?? Infinity, invocation, trace: trace ?? undefined };
   });
