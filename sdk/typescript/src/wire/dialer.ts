@@ -1,7 +1,7 @@
 import { once } from "node:events";
 import { createConnection, isIP } from "node:net";
 import { connect, errors, type NatsConnection, type NodeConnectionOptions } from "@nats-io/transport-node";
-import { completes, limitOf, within } from "./async.js";
+import { limitOf, within } from "./async.js";
 import { type AuthOptions, hasExpiredJwt, keyFileUser, loginMethods, loginOptions, tlsOptions } from "./auth.js";
 import { errorText, invalidArgs, WaybillError } from "./errors.js";
 import { guardSubjects } from "./subject-guard.js";
@@ -77,9 +77,11 @@ export class Dialer {
       signal?.throwIfAborted();
       throw await this.#explain(address, options, error);
     }
-    guardSubjects(nc);
-    // NATS announces the max_payload of the account only after the login, and drops a connection that exceeds it.
-    await completes(Promise.race([nc.flush(), nc.closed()]), loginTimeoutMs, signal);
+    // Its round trip also awaits the max_payload of the account, which NATS announces only after the login.
+    await guardSubjects(nc, loginTimeoutMs, signal).catch(async (error: unknown) => {
+      await nc.close();
+      throw error;
+    });
     this.#requiresTls ||= nc.info?.tls_required ?? false;
     if (signal?.aborted) await nc.close();
     signal?.throwIfAborted();

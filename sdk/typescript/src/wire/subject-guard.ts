@@ -1,6 +1,8 @@
 // See "Carriage returns" in docs/reference/protocol.md.
 
 import type { NatsConnection } from "@nats-io/transport-node";
+import { completes } from "./async.js";
+import { WaybillError } from "./errors.js";
 
 const [carriageReturn, lineFeed, space, zero, questionMark] = [13, 10, 32, 48, 63];
 const [msg, hmsg] = ["MSG ", "HMSG"].map((word) => Buffer.from(word).readUInt32BE());
@@ -8,12 +10,28 @@ const [msg, hmsg] = ["MSG ", "HMSG"].map((word) => Buffer.from(word).readUInt32B
 type Parse = (bytes: Buffer) => void;
 
 /**
- * Protects a connection that has no subscriptions yet. nats.js has no hook for its input, so this relies on the
- * internals of the version that package.json pins.
+ * Protects a connection that has no subscriptions yet, and makes a round trip to verify the protection. nats.js has no
+ * hook for its input, so this is the only function that relies on the internals of the version that package.json pins.
+ *
+ * @throws UNSUPPORTED if those internals have changed.
  */
-export function guardSubjects(nc: NatsConnection): void {
-  const { parser } = (nc as unknown as { protocol: { parser: { parse: Parse } } }).protocol;
-  parser.parse = filterInput(parser.parse.bind(parser));
+export async function guardSubjects(nc: NatsConnection, timeoutMs: number, signal?: AbortSignal): Promise<void> {
+  const parser = (nc as { protocol?: { parser?: { parse?: Parse } } }).protocol?.parser;
+  if (typeof parser?.parse !== "function") throw unsupported("it lacks protocol.parser.parse");
+  const original = parser.parse.bind(parser);
+  const filtered = filterInput(original);
+  let isGuarded = false;
+  parser.parse = (bytes) => {
+    isGuarded = Buffer.isBuffer(bytes);
+    (isGuarded ? filtered : original)(bytes);
+  };
+  const hasEnded = await completes(Promise.race([nc.flush(), nc.closed()]), timeoutMs, signal);
+  if (hasEnded && !nc.isClosed() && !isGuarded) throw unsupported("it passes no Buffer to protocol.parser.parse");
+}
+
+function unsupported(change: string): WaybillError {
+  const remedy = "remove any override of the version that @waybill-mq/client requires, or upgrade that package";
+  return new WaybillError("UNSUPPORTED", `the installed nats.js is not compatible, because ${change}: ${remedy}`);
 }
 
 /** Returns a function that passes a server's output to parse, with `?` for each carriage return in a subject. */
