@@ -17,7 +17,7 @@ class DialerTest(unittest.IsolatedAsyncioTestCase):
 
         async def open_link(link, options, is_probe):
             is_mandatory.append("tls" in options)
-            link._server_info = greetings.pop(0)
+            link.greeting = greetings.pop(0)
 
         urls = parse_urls("nats://alice:secret@127.0.0.1:1")
         dialer = Dialer(urls, Login(waybill.Auth(), None, urls), "test")

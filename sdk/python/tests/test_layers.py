@@ -5,6 +5,8 @@ import graphlib
 import unittest
 from pathlib import Path
 
+import nats.aio.client
+
 SOURCE = Path(__file__).parents[1] / "src"
 LAYERS = ["_wire", "_client", "_application", "_worker"]
 MODULES = {
@@ -41,9 +43,10 @@ class LayersTest(unittest.TestCase):
         self.assertEqual(upward, [])
 
     def test_one_module_uses_the_internals_of_a_library(self):
-        for library, owner in [
-            (("pydantic_core",), "waybill._application._core_schema"),
-            (("nats.protocol", "nats.aio.subscription"), "waybill._wire._nats"),
-        ]:
-            users = {module for module in MODULES for name in imports_of(module) if name.startswith(library)}
-            self.assertEqual(users, {owner})
+        users = {module for module in MODULES for name in imports_of(module) if name.startswith("pydantic_core")}
+        self.assertEqual(users, {"waybill._application._core_schema"})
+
+    def test_link_uses_only_the_public_names_of_the_nats_client(self):
+        private = {name for name in dir(nats.aio.client.Client()) if name.startswith("_") and not name.endswith("__")}
+        used = {node.attr for node in ast.walk(MODULES["waybill._wire._nats"]) if isinstance(node, ast.Attribute)}
+        self.assertEqual(used & private, set(), "use them only in waybill._wire._nats_internals")

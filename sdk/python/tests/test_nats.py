@@ -1,19 +1,63 @@
-"""The private parts of nats-py that `Link` extends. A new version of the library may change them."""
+"""The private parts of nats-py that `ExtendedClient` uses. A new version of the library may change them."""
 
 import asyncio
-import inspect
+import ssl
 import unittest
+from unittest import mock
 
 import nats.aio.client
 
+import waybill
 from waybill._wire._nats import Link
 
 
 class LinkTest(unittest.IsolatedAsyncioTestCase):
-    def test_overridden_methods_have_the_parameters_of_the_library(self):
-        for name in "_process_msg", "_process_info", "_process_err":
-            own, inherited = (inspect.signature(getattr(cls, name)) for cls in (Link, nats.aio.client.Client))
-            self.assertEqual(list(own.parameters), list(inherited.parameters), name)
+    async def open_link(self, options, received):
+        """Connect to a server without TLS, which appends its input to `received`."""
+
+        async def serve(reader, writer):
+            writer.write(b'INFO {"max_payload": 99}\r\n')
+            async for line in reader:
+                received.append(line)
+                if line == b"PING\r\n":
+                    writer.write(b"PONG\r\n")
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            link = Link(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", print)
+            await link.open(options)
+            await link.abort()
+
+    async def test_changed_library_is_refused_at_connect(self):
+        client = nats.aio.client.Client
+        construct, connect = client.__init__, client.connect
+
+        def construct_without_buffer(self):
+            construct(self)
+            del self._pending
+
+        async def connect_with_own_parser(self, *args, **options):
+            self._ps = client()._ps
+            await connect(self, *args, **options)
+
+        await self.open_link({}, [])  # its error names the part that the installed version has changed
+        for name, replacement, part in [
+            ("__init__", construct_without_buffer, "_pending"),
+            ("_process_headers", lambda self, headers: None, "_process_headers"),
+            ("connect", connect_with_own_parser, "_ps"),
+        ]:
+            with (
+                self.subTest(part),
+                mock.patch.object(client, name, replacement),
+                self.assertRaisesRegex(waybill.WaybillError, f"UNSUPPORTED.*Client.{part}.*install"),
+            ):
+                await self.open_link({}, [])
+
+    async def test_credentials_are_not_sent_to_a_server_without_tls(self):
+        received = []
+        with self.assertRaisesRegex(waybill.WaybillError, "FORBIDDEN: TLS"):
+            await self.open_link({"tls": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), "token": "secret"}, received)
+        self.assertEqual(received, [])
 
     async def test_open_awaits_addresses_that_follow_the_login(self):
         async def serve(reader, writer):

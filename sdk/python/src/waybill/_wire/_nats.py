@@ -1,23 +1,22 @@
-"""One NATS connection. This is the only module that relies on the internals of nats-py."""
+"""One NATS connection."""
 
 import asyncio
-import contextlib
 import ipaddress
+import itertools
 import json
 import re
 import ssl
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
-import nats.aio.client
 import nats.errors
 from nats.aio.msg import Msg
-from nats.aio.subscription import Subscription
-from nats.protocol.command import pub_cmd
 
-from waybill._wire._concurrency import Flag, log, run_inline
+from waybill._wire._concurrency import Flag, log, run_inline, wake
 from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._nats_internals import ExtendedClient
 from waybill._wire._silence import Silence
 
 _DIAL_TIMEOUT = 5
@@ -87,22 +86,22 @@ class Parser:
                 split = start + (int(fields.pop()) if verb == b"HMSG" else 0)
                 headers, body = bytes(buffer[start:split]), bytes(buffer[split:stop])
                 del buffer[: stop + 2]
-                await link._process_msg(int(fields[1]), fields[0], b"".join(fields[2:]), body, headers)
+                link._receive(int(fields[1]), fields[0], b"".join(fields[2:]), body, headers)
                 continue
             del buffer[:start]
             if verb == b"PING":
-                await link._process_ping()
+                link.write(b"PONG\r\n")
             elif verb == b"PONG":
-                await link._process_pong()
+                link._on_pong()
             elif verb == b"INFO":
-                await link._process_info(json.loads(rest))
+                link.apply_info(json.loads(rest))
             elif verb == b"-ERR":
-                await link._process_err(rest.decode(errors="replace"))
+                link._on_server_error(rest.decode(errors="replace"))
             elif verb != b"+OK":
                 raise nats.errors.ProtocolError
 
 
-class Link(nats.aio.client.Client):
+class Link(ExtendedClient):
     """A connection to one NATS server. It never reconnects, and its writes never suspend.
 
     The library's reconnect logic does not fit the protocol's failover rules. It gives up after a server error, sends
@@ -110,20 +109,20 @@ class Link(nats.aio.client.Client):
     """
 
     def __init__(self, address: str, on_denied: Callable[[str], None]) -> None:
-        super().__init__()
-        self._ps = Parser(self)  # type: ignore[assignment]
+        super().__init__(Parser(self))
         self.address = address
-        self.announced: list[str] = []
-        """The addresses of the cluster's nodes that the server currently reaches."""
         self.lost = Flag()
         self.silence = Silence()
         self._on_denied = on_denied
         self._last_failure: Exception | None = None
         self._receivers: dict[int, Receiver] = {}  # by subscription id
+        self._subscription_ids = itertools.count(1)
+        self._round_trips: deque[asyncio.Future[None]] = deque()
 
     async def open(self, options: dict[str, Any], *, is_probe: bool = False) -> None:
         """Connect and log in. Raises FORBIDDEN if the login or the certificate is refused, otherwise UNAVAILABLE.
 
+        Raises UNSUPPORTED if the library behaves differently than `ExtendedClient` expects.
         A probe only tests the login, so it does not wait for `max_payload` and `announced` to be final.
         """
         connecting = self.connect(
@@ -144,20 +143,22 @@ class Link(nats.aio.client.Client):
             await asyncio.wait_for(connecting, _DIAL_TIMEOUT)
             if not self.is_connected:
                 raise ConnectionError("the server closed the connection")
+            self.check_connected()
             if not is_probe:
                 # A second INFO follows the login. It has the account's max_payload, and repeats the addresses that the
                 # library discards if they precede the TLS handshake.
                 await asyncio.wait_for(self.ping(), _DIAL_TIMEOUT)
         except BaseException as error:
             await self.abort()
-            if isinstance(error, Exception):
+            if isinstance(error, Exception) and not isinstance(error, WaybillError):
                 raise self._explain(self._last_failure or error) from None
             raise
 
     def _explain(self, error: Exception) -> WaybillError:
         if "authorization violation" in str(error).lower():
             return LoginRefused(Code.FORBIDDEN, f"the mesh at {self.address} refused the login: check the credentials")
-        if isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLEOFError):
+        is_tls_failure = isinstance(error, (ssl.SSLError, nats.errors.SecureConnWantedError))
+        if is_tls_failure and not isinstance(error, ssl.SSLEOFError):
             return WaybillError(
                 Code.FORBIDDEN, f"TLS with the mesh at {self.address} failed ({error}): check the ca and cert settings"
             )
@@ -168,53 +169,42 @@ class Link(nats.aio.client.Client):
         )
 
     async def abort(self) -> None:
-        """Close the connection and discard unsent output."""
-        self._pending, self._pending_data_size = [], 0
         self._receivers.clear()
-        if transport := self._transport:
-            for name in ("_io_writer", "_bare_io_writer"):
-                getattr(transport, name).transport.abort()
-        self._transport = None
-        if self._flush_queue is not None:
-            with contextlib.suppress(OSError):
-                await self.close()
-
-    @property
-    def is_usable(self) -> bool:
-        return self.is_connected and self._reading_task is not None and not self._reading_task.done()
+        await super().abort()
 
     @property
     def is_clustered(self) -> bool:
-        return bool(self._server_info.get("cluster"))
+        return bool(self.greeting.get("cluster"))
 
     @property
     def uses_tls(self) -> bool:
-        return bool(self._server_info.get("tls_required"))
+        return bool(self.greeting.get("tls_required"))
 
     @property
     def requires_login(self) -> bool:
-        return bool(self._server_info.get("auth_required"))
+        return bool(self.greeting.get("auth_required"))
 
     def send(self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None) -> None:
         """Publish a message. The caller must have checked the connection and the message's size."""
         self.silence.has_written = True
-        if headers or self._flush_queue is None or self._flush_queue.empty():
-            run_inline(self.publish(subject, data, reply, headers or None))
-        else:  # a write is already scheduled, so the library's three coroutines would only append to its buffer
-            command = pub_cmd(subject, reply, data)
-            self._pending.append(command)
-            self._pending_data_size += len(command)
+        if headers:
+            run_inline(self.publish(subject, data, reply, headers))
+        else:
+            self.write(f"PUB {subject} {reply} {len(data)}\r\n".encode() + data + b"\r\n")
 
     def listen(self, subject: str, queue: str, receiver: Receiver) -> int:
-        """Subscribe, and return the subscription's id. The task that reads the socket calls the receiver."""
-        self._sid += 1
-        self._receivers[self._sid] = receiver
-        run_inline(self._send_subscribe(Subscription(self, self._sid, subject, queue)))
-        return self._sid
+        """Subscribe, and return the subscription's id. The task that reads the socket calls the receiver.
+
+        The library's subscriptions would pass each message through a queue to a task of their own.
+        """
+        subscription = next(self._subscription_ids)
+        self._receivers[subscription] = receiver
+        self.write(f"SUB {subject} {queue} {subscription}\r\n".encode())
+        return subscription
 
     def stop_routing(self, subscription: int) -> None:
         """Unsubscribe at the server, but still accept the messages that are in transit."""
-        run_inline(self._send_unsubscribe(subscription))
+        self.write(b"UNSUB %d\r\n" % subscription)
 
     def stop_listening(self, subscription: int) -> None:
         """Unsubscribe, and discard the messages that are in transit."""
@@ -222,16 +212,15 @@ class Link(nats.aio.client.Client):
         self.stop_routing(subscription)
 
     async def ping(self) -> None:
-        """Wait until the server has processed the earlier messages.
-
-        Cancel it only to discard the link: the library's reader fails when the reply to a cancelled ping arrives.
-        """
-        # The library's ping bypasses the write buffer, and so overtakes the messages in it.
+        """Wait until the server has processed the earlier messages."""
         self.silence.has_written = True
-        self._pongs.append(pong := asyncio.get_running_loop().create_future())
-        await self._send_command(b"PING\r\n")
-        await self._flush_pending()
+        self._round_trips.append(pong := asyncio.get_running_loop().create_future())
+        self.write(b"PING\r\n")
         await pong
+
+    def _on_pong(self) -> None:
+        if self._round_trips:
+            wake(self._round_trips.popleft())
 
     async def _on_error(self, error: Exception) -> None:
         self._last_failure = error
@@ -239,26 +228,17 @@ class Link(nats.aio.client.Client):
     async def _on_disconnected(self) -> None:
         self.lost.set()
 
-    async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
-        # The library would pass each message through a queue to a task of its subscription.
-        self.stats["in_msgs"] += 1
-        if receiver := self._receivers.get(sid):
+    def _receive(self, subscription: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
+        if receiver := self._receivers.get(subscription):
             try:
-                decoded = await self._process_headers(headers) if headers else None
+                decoded = self.decode_headers(headers) if headers else None
                 receiver(Msg(self, subject.decode(), reply.decode(), data, decoded))
             except Exception:
                 log.exception("failed to process a NATS message: subject=%s", subject.decode(errors="replace"))
 
-    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
-        self.announced = info.get("connect_urls") or []
-        self._max_payload = info.get("max_payload", self._max_payload)
-        if initial_connection and "tls" in self.options:
-            # The library would send the credentials in plain text to a server that does not demand TLS.
-            info["tls_required"] = True
-
-    async def _process_err(self, err_msg: str) -> None:
-        if denial := _DENIAL.match(err_msg):
+    def _on_server_error(self, text: str) -> None:
+        if denial := _DENIAL.match(text):
             self._on_denied(denial[1])
         else:
-            log.warning("NATS connection error: error=%s", err_msg)
+            log.warning("NATS connection error: error=%s", text)
             self.lost.set()
