@@ -51,6 +51,7 @@ type Client struct {
 	clustered        bool   // the NATS server belongs to a cluster
 	node             nodewatch.Watcher
 	restart          restartWatch
+	calls            *callGate
 	denials          denials
 	login            *loginMonitor
 	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
@@ -114,7 +115,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		publishers:  make(map[*Publisher]struct{}),
 		closed:      make(chan struct{}),
 	}
-	c.session = newSession(c)
+	c.session, c.calls = newSession(c), &callGate{c: c, passing: newGate()}
 	if c.capacity > 0 {
 		c.sharedLine = newLine(&c.pool, c.session, c.capacity)
 	}
@@ -228,6 +229,7 @@ func (c *Client) onReconnect() {
 	c.restart.onReconnect()
 	c.login.reset()
 	c.awaitAccountLimits(c.lifetime)
+	c.calls.onReconnect()
 	c.online.open()
 	c.session.onReconnect()
 	c.log.Info("reconnected to the mesh", "server", redact.URL(c.nc.ConnectedUrl()))
@@ -271,6 +273,7 @@ func (c *Client) Close(ctx context.Context) error {
 	c.pool.close()
 	c.nc.Close()
 	c.end(errClosed())
+	c.calls.close()
 	c.monitor.Wait()
 	close(c.closed)
 	return c.closeErr

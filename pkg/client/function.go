@@ -40,8 +40,9 @@ type Function struct {
 }
 
 type functionCall struct {
-	msg      *nats.Msg
-	deadline time.Time // zero if the caller set no timeout
+	msg        *nats.Msg
+	connection uint64    // on which the call arrived
+	deadline   time.Time // zero if the caller set no timeout
 }
 
 // Handle registers h as the function id in namespace and returns when the function can be called.
@@ -98,6 +99,7 @@ func (f *Function) start(ctx context.Context, subject string) error {
 	if err != nil {
 		return err
 	}
+	f.c.calls.watch()
 	if f.sub, err = f.c.nc.QueueSubscribe(subject, clientwire.FunctionGroup, guard(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
@@ -106,12 +108,12 @@ func (f *Function) start(ctx context.Context, subject string) error {
 
 // receive queues an incoming call. It never blocks.
 func (f *Function) receive(msg *nats.Msg) {
-	call := &functionCall{msg: msg}
+	call := &functionCall{msg: msg, connection: f.c.session.connection()}
 	if ms, err := strconv.Atoi(msg.Header.Get(protocol.HeaderTimeout)); err == nil && ms > 0 {
 		call.deadline = time.Now().Add(time.Duration(ms) * time.Millisecond)
 	}
 	if !f.limiter.submit(call) {
-		f.fail(msg, protocol.Errorf(protocol.CodeUnavailable, "the function's worker is shutting down: retry the call"))
+		f.fail(call, protocol.Errorf(protocol.CodeUnavailable, "the function's worker is shutting down: retry the call"))
 	}
 }
 
@@ -125,7 +127,7 @@ func (f *Function) run(call *functionCall) {
 	ctx, span := f.c.tracer.StartCall(ctx, trace.SpanKindServer, f.spec)
 	var output []byte
 	err := errors.New("the handler called runtime.Goexit")
-	defer func() { tracing.EndCall(span, f.respond(call.msg, output, err)) }()
+	defer func() { tracing.EndCall(span, f.respond(call, output, err)) }()
 	err = callRecovering(func() (err error) {
 		output, err = f.handler(ctx, call.msg.Data)
 		return err
@@ -141,15 +143,16 @@ func (c *functionCall) withDeadline(ctx context.Context) (context.Context, conte
 }
 
 // respond replies to a call with its output or error. It returns the error that the caller receives.
-func (f *Function) respond(msg *nats.Msg, output []byte, err error) error {
+func (f *Function) respond(call *functionCall, output []byte, err error) error {
 	if err == nil {
-		if !errors.Is(msg.Respond(output), nats.ErrMaxPayload) {
+		if int64(len(output)) <= f.c.nc.MaxPayload() {
+			f.c.calls.reply(call, &nats.Msg{Data: output})
 			return nil
 		}
 		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the function's result of %d bytes exceeds the maximum payload size", len(output))
 	}
 	coded := functionError(err)
-	f.fail(msg, coded)
+	f.fail(call, coded)
 	return coded
 }
 
@@ -167,14 +170,12 @@ func functionError(err error) *protocol.Error {
 	return protocol.Errorf(protocol.CodeFunctionFailed, "%s", errorText(text))
 }
 
-func (f *Function) fail(msg *nats.Msg, e *protocol.Error) {
-	reply := nats.NewMsg(msg.Reply)
+func (f *Function) fail(call *functionCall, e *protocol.Error) {
+	reply := nats.NewMsg(call.msg.Reply)
 	reply.Header[protocol.HeaderServiceError] = []string{oneLine(e.Message)}
 	reply.Header[protocol.HeaderServiceErrorCode] = []string{strconv.Itoa(e.Code.Status())}
 	reply.Data = protocol.MarshalErrorBody(e)
-	if err := msg.RespondMsg(reply); err != nil {
-		f.c.log.Debug("failed to reply to function call", "function", f.spec.ID, "error", err)
-	}
+	f.c.calls.reply(call, reply)
 }
 
 // oneLine truncates s for use in a header: at its first control character, or after about 256
@@ -227,6 +228,9 @@ func (f *Function) finish(ctx context.Context) error {
 // Call returns FUNCTION_NOT_FOUND if no worker serves the function, and TIMEOUT if no reply arrives
 // in time, in which case the function may have run. If the handler fails, Call returns its coded
 // error, or FUNCTION_FAILED with the error's text.
+//
+// During a restart of the mesh, Call waits for the connection, and up to 10 s more for a worker. It
+// never repeats a call that a worker may have received.
 func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (output []byte, err error) {
 	subject, err := functionSubject(namespace, id)
 	if err != nil {
@@ -238,16 +242,16 @@ func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (
 	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	msg := &nats.Msg{Subject: subject, Data: input}
-	if deadline, ok := ctx.Deadline(); ok {
-		setHeader(msg, protocol.HeaderTimeout, strconv.FormatInt(max(time.Until(deadline).Milliseconds(), 1), 10))
-	}
 	injectTrace(ctx, msg)
-	var reply *nats.Msg
+	request := c.requestWorker
 	if target.IsReserved() {
-		reply, err = c.exchange(ctx, msg)
-	} else {
-		reply, err = c.roundTrip(ctx, msg, c.requestWorker)
+		msg.Subject, request = clientwire.UserSubject(c.user, subject), c.nc.RequestMsgWithContext
 	}
+	deadline, _ := ctx.Deadline()
+	reply, err := c.calls.call(ctx, func() (*nats.Msg, error) {
+		setHeader(msg, protocol.HeaderTimeout, strconv.FormatInt(max(time.Until(deadline).Milliseconds(), 1), 10))
+		return c.roundTrip(ctx, msg, request)
+	})
 	switch {
 	case errors.Is(err, errDenied):
 		return nil, c.forbidden(fmt.Sprintf("call function %s in namespace %s", id, namespace))
@@ -274,7 +278,7 @@ func (c *Client) requestWorker(ctx context.Context, msg *nats.Msg) (*nats.Msg, e
 		return nil, err
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	if err := c.nc.PublishMsg(msg); err != nil {
+	if err := c.calls.publish(msg); err != nil {
 		return nil, err
 	}
 	select {

@@ -65,9 +65,14 @@ func (w *restartWatch) explains(err error, began time.Time) bool {
 	if e, ok := errors.AsType[*protocol.Error](err); !ok || !strings.HasPrefix(e.Message, noServicePrefix) {
 		return false
 	}
+	return time.Since(began) < stopGrace || w.hasJustReconnected()
+}
+
+// hasJustReconnected reports whether the services and other clients may still be absent after a restart.
+func (w *restartWatch) hasJustReconnected() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Since(began) < stopGrace || time.Since(w.reconnectedAt) < defaultRequestTimeout
+	return time.Since(w.reconnectedAt) < defaultRequestTimeout
 }
 
 // sendAcross calls request, which must be idempotent. It calls it again after a reconnect, and while a restart explains its

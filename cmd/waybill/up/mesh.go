@@ -149,6 +149,7 @@ func (m *Mesh) start(ctx context.Context) error {
 	}
 	if !m.nats.IsClustered() { // no other router could confirm the registry's last requests, so it stops before this one
 		m.services.Add("registry requests", m.registrar.Stop)
+		m.services.Add("calls", m.holdCalls) // after the gateway has stopped, because its calls need their replies
 	}
 	if err := m.startService(ctx, "gateway", m.http); err != nil {
 		return err

@@ -29,6 +29,15 @@ func UserSubject(user, subject string) string {
 	return SubjectUser + user + "." + strings.TrimPrefix(subject, Prefix)
 }
 
+// StopSubject returns the subject on which a single node announces its planned stop to a user's clients. A client then
+// holds back its function calls and their replies until it has reconnected, and confirms that by unsubscribing.
+func StopSubject(user string) string {
+	if user == "" || user == protocol.LocalUser {
+		return "_INBOX.stopping"
+	}
+	return InboxPrefix + user + ".stopping"
+}
+
 // UserOfInbox returns the user that owns an inbox or inbox prefix such as _INBOX_alice.x, or "" if
 // the inbox does not start with InboxPrefix.
 func UserOfInbox(inbox string) string {

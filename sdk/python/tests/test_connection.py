@@ -5,7 +5,7 @@ from unittest import mock
 import waybill
 from waybill._wire._auth import Login
 from waybill._wire._concurrency import Tasks
-from waybill._wire._connection import Connection
+from waybill._wire._connection import Connection, Exchange
 from waybill._wire._dialer import Dialer
 from waybill._wire._nats import parse_urls
 from waybill._wire._silence import Silence
@@ -42,6 +42,19 @@ class ConnectionTest(unittest.IsolatedAsyncioTestCase):
             finally:
                 await connection.close()
         self.assertEqual(reply, {"ok": True})
+
+    async def test_slow_request_is_copied_only_on_a_cluster(self):
+        for is_clustered, want in (True, 2), (False, 1):
+            connection = Connection(mock.Mock(user="local", configured=[]), self.fail)
+            connection._attach(link := mock.Mock(is_clustered=is_clustered, announced=[], max_payload=99))
+
+            async def take(exchange, timeout, link=link):
+                """Time out once, unless the wait is long enough for a reply after 5 s."""
+                return mock.Mock(data=b"{}", headers=None) if timeout > 5 or link.send.call_count > 1 else None
+
+            with mock.patch.object(Exchange, "take", take):
+                await connection.request("operation", None, "test", 60)
+            self.assertEqual(link.send.call_count, want)
 
     async def test_limit_of_the_account_applies_from_the_start_of_each_link(self):
         limits, writers, got = [1000, 500], [], asyncio.Queue()

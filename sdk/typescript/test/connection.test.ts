@@ -24,4 +24,6 @@ test("the max_payload of the account applies from the first message", async (t) 
   await connection.open();
   assert.equal(connection.maxPayload, 1024);
   assert.throws(() => connection.publish("a", new Uint8Array(1025)), { code: "PAYLOAD_TOO_LARGE" });
+  await connection.close();
+  assert.equal(connection.maxPayload, 1024, "the limit must outlast the connection");
 });

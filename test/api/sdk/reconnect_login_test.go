@@ -9,11 +9,12 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // tokenGate accepts every login that sends the current token, whatever its key.
@@ -56,8 +57,13 @@ func TestReconnect_RefusalIsPermanentOnlyWithConfirmedCause(t *testing.T) {
 	acceptOnly("a token that no client sends")
 	receiveUntil(t, log, func(message string) bool { return strings.Contains(message, "refused the login") })
 	gate.token.Store("")
+	worker, err := nats.Connect(srv.ClientURL(), nats.NoReconnect(), nats.Timeout(testTimeout))
+	wantNoError(t, err)
+	defer worker.Close()
+	_, err = worker.Subscribe(clientwire.FunctionSubject("default", "f"), func(m *nats.Msg) { _ = m.Respond(nil) })
+	wantNoError(t, err)
 	_, err = c.Call(testContext(t), "default", "f", nil) // waits for the reconnect
-	wantCode(t, err, protocol.CodeFunctionNotFound)
+	wantNoError(t, err)
 
 	acceptOnly(natsauth.StatusExpired)
 	receive(t, c.Done())

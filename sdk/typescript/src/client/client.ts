@@ -482,8 +482,9 @@ export class Client {
   }
 
   /**
-   * Calls a function with a JSON value and resolves with its output, which is not checked against O. A call is not
-   * retried.
+   * Calls a function with a JSON value and resolves with its output, which is not checked against O. During a restart
+   * of the mesh, it waits for the connection, and up to 10 s more for a worker. It never repeats a call that a worker
+   * may have received.
    *
    * @throws FUNCTION_NOT_FOUND if no worker serves the function, TIMEOUT if no reply arrives in time (the function may
    * have run), and the handler's WaybillError or FUNCTION_FAILED if the handler fails.

@@ -1,10 +1,11 @@
 import { randomBytes } from "node:crypto";
 import { type Msg, headers as newHeaders } from "@nats-io/transport-node";
 import { completes, type Limit, limitOf } from "../wire/async.js";
+import { CallGate, type Origin } from "../wire/call-gate.js";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import type { Route } from "../wire/connection.js";
 import { errorBody, errorText, invalidArgs, RejectError, replyError, WaybillError } from "../wire/errors.js";
-import { exchange, hasSafeReply, isDenied, isNoResponders } from "../wire/request.js";
+import { hasSafeReply, isDenied, isNoResponders } from "../wire/request.js";
 import { endFailed, inject, withContext } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
 import { Consumer } from "./consumer.js";
@@ -80,7 +81,6 @@ export async function callFunction(
   const data = encodeWith(codec, "the function's input", input);
   const { ctx, span } = tracing.startCall(`${name.namespace}/${name.id}`);
   const headers = newHeaders();
-  headers.set("Waybill-Timeout-Ms", String(Math.max(Math.round(limit.deadline - performance.now()), 1)));
   for (const [header, value] of Object.entries(inject(ctx) ?? {})) headers.set(header, value);
   const what = `function ${name.id} in namespace ${name.namespace}`;
   const request = {
@@ -92,7 +92,7 @@ export async function callFunction(
     headers,
   };
   try {
-    const output = decodeOutput(await exchange(connection, request, limit), codec, what);
+    const output = decodeOutput(await CallGate.of(connection).call(request, limit), codec, what);
     span?.end();
     return output;
   } catch (error) {
@@ -120,11 +120,14 @@ function decodeBody(msg: Msg, codec: Codec): unknown {
   }
 }
 
-class IncomingCall extends LazyAbort {
+class IncomingCall extends LazyAbort implements Origin {
   readonly deadline: number;
   timer: NodeJS.Timeout | undefined;
 
-  constructor(readonly msg: Msg) {
+  constructor(
+    readonly msg: Msg,
+    readonly reconnects: number,
+  ) {
     super();
     const timeoutMs = Number(msg.headers?.get("Waybill-Timeout-Ms"));
     this.deadline = timeoutMs > 0 && timeoutMs <= is.maxTimerMs ? performance.now() + timeoutMs : Infinity;
@@ -137,6 +140,7 @@ export class FunctionServer implements ServedFunction, Member {
   readonly key: string;
   readonly consumer: Consumer;
   readonly #calls: Limiter<IncomingCall>;
+  readonly #gate: CallGate;
   readonly #route: Route;
   #isAccepting = true;
   #drained: Promise<void> | undefined;
@@ -175,6 +179,7 @@ export class FunctionServer implements ServedFunction, Member {
     const options = { source: name.id, origin: {}, concurrency, isFifo: true };
     this.consumer = new Consumer(session, options, { handler: (job) => this.runJob(job), codec: session.codec });
     this.#calls = new Limiter(concurrency, (call) => this.#startCall(call));
+    this.#gate = CallGate.of(session.connection);
     this.#route = session.connection.subscribe(`wb.v1.fn.${this.key}`, (msg) => this.#receive(msg), "fn");
   }
 
@@ -226,7 +231,7 @@ export class FunctionServer implements ServedFunction, Member {
     await completes(this.session.connection.drain(this.#route), bestEffortMs);
     this.#isAccepting = false;
     const abort = (call: IncomingCall) => {
-      for (const { msg } of this.#calls.takeQueued()) this.#refuse(msg);
+      for (const queued of this.#calls.takeQueued()) this.#refuse(queued);
       call.abort("shutdown", shuttingDown.text);
     };
     if (await this.#calls.running.drain(this.session.drainTimeoutMs, signal, abort)) return;
@@ -238,10 +243,11 @@ export class FunctionServer implements ServedFunction, Member {
     // With any other reply subject, a caller could make a secured worker publish where only the worker may.
     const isSafe =
       hasSafeReply(msg) && (!this.session.connection.isSecured || /^(_CALL\.[^.]+\.[^.]+)?$/.test(msg.reply ?? ""));
+    const call = new IncomingCall(msg, this.session.connection.reconnects);
     if (!isSafe)
       this.session.connection.log.debug("dropped a call with an invalid reply subject", { function: this.name.id });
-    else if (this.#isAccepting) this.#calls.submit(new IncomingCall(msg));
-    else this.#refuse(msg);
+    else if (this.#isAccepting) this.#calls.submit(call);
+    else this.#refuse(call);
   }
 
   #startCall(call: IncomingCall): boolean {
@@ -266,7 +272,7 @@ export class FunctionServer implements ServedFunction, Member {
       const input = decodeBody(msg, session.codec);
       if (input === undefined) throw invalidArgs(`the input of function ${name.id} is not JSON`);
       const output = resultOf(await withContext(ctx, () => handler(input, { signal: call.signal, job: undefined })));
-      if (msg.reply) session.connection.publish(msg.reply, encodeWith(session.codec, "the function's output", output));
+      if (msg.reply) this.#gate.reply(call, encodeWith(session.codec, "the function's output", output));
       span?.end();
     } catch (thrown) {
       const isTimeout = call.reason?.kind === "timeout";
@@ -274,16 +280,16 @@ export class FunctionServer implements ServedFunction, Member {
         thrown instanceof WaybillError
           ? thrown
           : new WaybillError(isTimeout ? "TIMEOUT" : "FUNCTION_FAILED", errorText(thrown));
-      this.#replyError(msg, error);
+      this.#replyError(call, error);
       endFailed(span, error);
     }
   }
 
-  #refuse(msg: Msg): void {
-    this.#replyError(msg, new WaybillError("UNAVAILABLE", "the function's worker is shutting down: retry the call"));
+  #refuse(call: IncomingCall): void {
+    this.#replyError(call, new WaybillError("UNAVAILABLE", "the function's worker is shutting down: retry the call"));
   }
 
-  #replyError({ reply }: Msg, error: WaybillError): void {
+  #replyError(call: IncomingCall, error: WaybillError): void {
     const { connection } = this.session;
     try {
       const body = errorBody(new WaybillError(error.code, errorText(error.detail)));
@@ -291,7 +297,7 @@ export class FunctionServer implements ServedFunction, Member {
       // biome-ignore lint/suspicious/noControlCharactersInRegex: a header cannot contain them
       headers.set("Nats-Service-Error", body.message.replace(/[\0-\x1f].*/s, "").slice(0, 256));
       headers.set("Nats-Service-Error-Code", String(body.error.code));
-      if (reply) connection.publish(reply, JSON.stringify(body), "", headers);
+      this.#gate.reply(call, JSON.stringify(body), headers);
     } catch (failure) {
       connection.log.debug("failed to reply to function call", { function: this.name.id, error: errorText(failure) });
     }

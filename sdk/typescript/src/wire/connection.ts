@@ -43,6 +43,8 @@ export class Connection {
   readonly lease = new Lease();
   /** The start of the subjects that name the client's user, including the final dot. */
   readonly prefix: string;
+  /** The start of the subjects that only services can publish to, including the final dot. */
+  readonly inboxPrefix: string;
   isClustered = false;
   /** Whether NATS authenticates clients, and may therefore deny subjects. */
   isSecured = false;
@@ -52,7 +54,7 @@ export class Connection {
   endError: WaybillError | undefined;
 
   #nc: NatsConnection | undefined; // undefined while disconnected
-  #latest: NatsConnection | undefined; // kept while disconnected
+  #maxPayloadAtLogin = 0; // nats.js discards the INFO of a closed connection
   #address = "";
   readonly #routes = new Set<Route>();
   readonly #roundTrips = { started: 0, completed: 0 };
@@ -68,6 +70,7 @@ export class Connection {
     readonly log: Logger,
   ) {
     this.prefix = user === localUser ? "wb.v1." : `wb.v1.user.${user}.`;
+    this.inboxPrefix = user === localUser ? "_INBOX." : `_INBOX_${user}.`;
     this.#membership = new Membership(dialer.addresses.length);
   }
 
@@ -77,7 +80,7 @@ export class Connection {
 
   /** The size limit of a message, which NATS can change with any INFO. */
   get maxPayload(): number {
-    return this.#latest?.info?.max_payload ?? 0;
+    return this.#nc?.info?.max_payload ?? this.#maxPayloadAtLogin;
   }
 
   get isIsolated(): boolean {
@@ -96,7 +99,7 @@ export class Connection {
   }
 
   newInbox(): string {
-    return `${this.user === localUser ? "_INBOX" : `_INBOX_${this.user}`}.${randomBytes(12).toString("base64url")}`;
+    return this.inboxPrefix + randomBytes(12).toString("base64url");
   }
 
   /** Returns the error for an action that NATS denied, such as "call function f". */
@@ -139,11 +142,13 @@ export class Connection {
       return true;
     } catch (cause) {
       if (!errorText(cause).includes("max_payload")) throw new WaybillError("INTERNAL", errorText(cause), { cause });
-      throw new WaybillError(
-        "PAYLOAD_TOO_LARGE",
-        `the message exceeds the limit of ${this.maxPayload} bytes: ${sizeRemedy}`,
-      );
+      throw this.tooLarge();
     }
+  }
+
+  tooLarge(): WaybillError {
+    const detail = `the message exceeds the limit of ${this.maxPayload} bytes: ${sizeRemedy}`;
+    return new WaybillError("PAYLOAD_TOO_LARGE", detail);
   }
 
   /** Makes a round trip to NATS, which renews the lease. The result is false if the connection is down or is lost first. */
@@ -222,15 +227,24 @@ export class Connection {
    * at began. The node stops its services up to 2 s before NATS, and starts them after it.
    */
   mayBeRestarting(began: number): boolean {
-    const now = performance.now();
-    return now - began < 2000 || now - this.#reconnectedAt < 10_000;
+    return performance.now() - began < 2000 || this.hasJustReconnected;
+  }
+
+  /** Whether the services and other clients may still be absent after a restart. */
+  get hasJustReconnected(): boolean {
+    return performance.now() - this.#reconnectedAt < 10_000;
+  }
+
+  /** Makes close wait for a task, which must end with the connection. */
+  own(task: Promise<void>): void {
+    this.#tasks.add(task);
   }
 
   /** Uses nc until it is closed, and returns the cause. */
   async #serve(nc: NatsConnection): Promise<string> {
     if (this.endError || nc.isClosed()) return nc.close().then(() => "closed during the login");
     this.#nc = nc;
-    this.#latest = nc;
+    this.#maxPayloadAtLogin = nc.info?.max_payload ?? 0;
     this.isClustered = Boolean(nc.info?.cluster);
     this.#observeCluster(nc);
     this.lease.beginRenewal()(); // a new connection holds no old deliveries

@@ -6,7 +6,7 @@ import { isTransient, replyError, WaybillError } from "./errors.js";
 import { Inbox, type Waiter } from "./inbox.js";
 
 const repeatIntervalMs = 2000;
-const retryDelayMs = 250;
+export const retryDelayMs = 250;
 
 export interface Request {
   subject: string;

@@ -271,7 +271,10 @@ class Client:
         return await self._add(core, served)
 
     async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: Duration = 10) -> bytes:
-        """Call a function and return its output. The call is not retried.
+        """Call a function and return its output.
+
+        During a restart of the mesh, it waits for the connection, and up to 10 s more for a worker. It never repeats a
+        call that a worker may have received.
 
         Raises FUNCTION_NOT_FOUND if no worker serves the function, and FUNCTION_FAILED or the handler's own code if
         it fails. After TIMEOUT, the function may have run.
@@ -282,7 +285,7 @@ class Client:
         span, headers = core.tracing.start_call(method)
         with _tracing.ending(span):
             return await self._waiter.result(
-                core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, seconds))
+                core.submit(lambda: _function.call(core.runtime, namespace, function, body, headers, seconds))
             )
 
     async def execution_status(self, execution: str) -> ExecutionStatus:

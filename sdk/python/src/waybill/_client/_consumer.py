@@ -18,6 +18,7 @@ from waybill._client._limiter import Limiter
 from waybill._client._line import Lane, Line
 from waybill._client._tracker import OUTCOME_PREFIX, DeliveryRun, Shard, Tracker
 from waybill._wire import _log_fields
+from waybill._wire._call_gate import CallGate
 from waybill._wire._concurrency import Flag, log
 from waybill._wire._connection import Connection
 from waybill._wire._delivery import Call, Delivery
@@ -73,6 +74,9 @@ class Runtime:
     """Set if the client shuts down on a signal."""
     shared_lines: dict[str, Line] = field(default_factory=dict)
     """The lines of an application's stages and jobs, by `Consumer.label`."""
+
+    def __post_init__(self) -> None:
+        self.call_gate = CallGate(self.connection)
 
 
 class Consumer:

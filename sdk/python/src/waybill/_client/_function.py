@@ -12,8 +12,9 @@ from waybill._client import _tracing
 from waybill._client._consumer import Consumer, Runtime
 from waybill._client._executor import BoundHandler, Run
 from waybill._client._limiter import Limiter
+from waybill._wire._call_gate import RETRY_DELAY
 from waybill._wire._concurrency import log
-from waybill._wire._connection import Connection, is_no_responders
+from waybill._wire._connection import is_no_responders
 from waybill._wire._delivery import Call
 from waybill._wire._errors import (
     Cancelled,
@@ -74,6 +75,8 @@ class Function(Consumer):
         self._subject = f"wb.v1.fn.{namespace}.{id}"
 
     def start(self) -> None:
+        if self.accepts_calls:
+            self.runtime.call_gate.watch()
         self.runtime.connection.subscribe(self._subject, self._receive_call, queue="fn")
 
     async def drain(self, timeout: float) -> int:
@@ -95,12 +98,13 @@ class Function(Consumer):
 class _CallRun(Run):
     """The run of one direct call."""
 
-    __slots__ = ("_function", "_headers", "_reply", "_result", "_span")
+    __slots__ = ("_function", "_headers", "_reconnects", "_reply", "_result", "_span")
 
     def __init__(self, function: Function, message: Msg) -> None:
         self._function = function
         self._headers = message.headers or {}
         self._reply = message.reply
+        self._reconnects = function.runtime.connection.reconnects
         self._span: Span | None = None
         self._result: bytes | WaybillError = _shutting_down()
         timeout = self._headers.get("Waybill-Timeout-Ms", "")
@@ -137,15 +141,11 @@ class _CallRun(Run):
         reply, self._reply = self._reply, ""
         if not reply or (not self.has_begun and monotonic() >= self.deadline):
             return
-        connection, result = self._function.runtime.connection, self._result
-        if isinstance(result, bytes):
-            try:
-                connection.send(reply, result)
-                return
-            except WaybillError as too_large:
-                result = too_large
-        body, headers = encode_error(result)
-        connection.send(reply, body, headers=headers)
+        runtime, result = self._function.runtime, self._result
+        if isinstance(result, bytes) and len(result) > runtime.connection.max_payload:
+            result = runtime.connection.too_large(len(result))
+        body, headers = (result, None) if isinstance(result, bytes) else encode_error(result)
+        runtime.call_gate.reply(reply, body, headers, self._reconnects, self.deadline)
 
     def abandon(self) -> None:
         if not self.has_begun:
@@ -157,27 +157,35 @@ def _shutting_down() -> WaybillError:
 
 
 async def call(
-    connection: Connection, namespace: str, function: str, data: bytes, headers: dict[str, str], timeout: float
+    runtime: Runtime, namespace: str, function: str, data: bytes, headers: dict[str, str], timeout: float
 ) -> bytes:
-    """Call a function once and return its output."""
-    deadline = monotonic() + timeout
-    if not await connection.wait_connected(deadline):
-        raise connection.not_connected()
+    """Call a function and return its output. The call is repeated only if a restart has kept it from every worker."""
+    connection, gate, deadline = runtime.connection, runtime.call_gate, monotonic() + timeout
     is_built_in = function in _BUILT_IN_EVERYWHERE or (namespace == "default" and function in _BUILT_IN_BY_DEFAULT)
     subject = f"{connection.prefix if is_built_in else 'wb.v1.'}fn.{namespace}.{function}"
     what = f"function {function} in namespace {namespace}"
     # Workers of a secured mesh cannot publish to inboxes. All of them can publish here, so it must be unguessable.
     private = f"_CALL.{connection.user}.{secrets.token_hex(16)}" if connection.is_secured and not is_built_in else ""
-    with connection.exchange(subject, f"call {what}", private) as (exchange, reply):
-        if private:
-            connection.subscribe(private, exchange.resolve)
-        try:
-            headers["Waybill-Timeout-Ms"] = str(max(1, int((deadline - monotonic()) * 1000)))
-            if not connection.send(subject, data, reply, headers):
-                raise connection.not_connected()
-            message = await exchange.take(deadline - monotonic())
-        finally:
-            connection.unsubscribe(private)
+    gate.watch()
+    while True:
+        if not await gate.wait(deadline):
+            raise connection.not_connected()
+        with connection.exchange(subject, f"call {what}", private) as (exchange, reply):
+            if private:
+                connection.subscribe(private, exchange.resolve)
+            try:
+                headers["Waybill-Timeout-Ms"] = str(max(1, int((deadline - monotonic()) * 1000)))
+                connection.send(subject, data, reply, headers)
+                message = await exchange.take(deadline - monotonic())
+            finally:
+                connection.unsubscribe(private)
+        has_time = deadline - monotonic() > 2 * RETRY_DELAY
+        if not (message and is_no_responders(message) and gate.may_be_restarting and has_time):
+            return _output_of(message, what, timeout)
+        await asyncio.sleep(RETRY_DELAY)
+
+
+def _output_of(message: Msg | None, what: str, timeout: float) -> bytes:
     if message is None:
         raise WaybillError(Code.TIMEOUT, f"the call of {what} timed out after {timeout:g} s; the function may have run")
     if is_no_responders(message):

@@ -6,7 +6,7 @@ import itertools
 import json
 import math
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from time import monotonic
 from typing import Any
 
@@ -66,9 +66,11 @@ class Connection:
     def __init__(self, dialer: Dialer, on_failure: Callable[[WaybillError], None]) -> None:
         self.user = dialer.user
         self.prefix = "wb.v1." if self.user == LOCAL_USER else f"wb.v1.user.{self.user}."
+        self.inbox_prefix = "_INBOX." if self.user == LOCAL_USER else f"_INBOX_{self.user}."
         self.is_secured = False
         self.default_timeout = 10.0
         self.reconnects = 0
+        self.reconnected_at = -math.inf
         self.failure: WaybillError | None = None
         """Set once the connection has ended for good."""
         self.contact_until = 0.0
@@ -108,7 +110,7 @@ class Connection:
         return link.max_payload if link else self._last_max_payload
 
     def new_inbox(self) -> str:
-        return ("_INBOX." if self.user == LOCAL_USER else f"_INBOX_{self.user}.") + secrets.token_urlsafe(12)
+        return self.inbox_prefix + secrets.token_urlsafe(12)
 
     def forbidden(self, action: str) -> WaybillError:
         return WaybillError(Code.FORBIDDEN, f"user {self.user} may not {action}: check its role and restrictions")
@@ -140,13 +142,20 @@ class Connection:
         if link is None or not link.is_connected:
             return False
         if (size := len(data) + (header_bytes(headers) if headers else 0)) > link.max_payload:
-            raise WaybillError(
-                Code.PAYLOAD_TOO_LARGE,
-                f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
-                "configure a blob store, or send a reference to the data",
-            )
+            raise self.too_large(size)
         link.send(subject, data, reply, headers)
         return True
+
+    def too_large(self, size: int) -> WaybillError:
+        return WaybillError(
+            Code.PAYLOAD_TOO_LARGE,
+            f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
+            "configure a blob store, or send a reference to the data",
+        )
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Start a task that `close` cancels."""
+        self._tasks.spawn(coroutine)
 
     def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> None:
         self._receivers[subject] = queue, receiver
@@ -232,7 +241,6 @@ class Connection:
         """
         deadline = monotonic() + (timeout or self.default_timeout)
         data = b"" if body is None else json.dumps(body).encode()
-        interval = hold + _REPEAT_INTERVAL if repeats else math.inf
         error, unanswered = self.not_connected(), 0
         # All copies share one reply subject, so that the reply of a slow service still counts.
         with self.exchange(self.prefix + operation, action) as (exchange, inbox):
@@ -240,6 +248,9 @@ class Connection:
             while monotonic() < deadline:
                 if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox, headers):
                     unanswered += 1
+                    # A single server loses a request only with the link, so a copy would only add to its backlog.
+                    may_be_lost = repeats and self._link is not None and self._link.is_clustered
+                    interval = hold + _REPEAT_INTERVAL if may_be_lost else math.inf
                     message = await exchange.take(min(interval, deadline - monotonic()))
                     if message is None:
                         continue
@@ -319,6 +330,7 @@ class Connection:
                 self._on_failure(error)
                 return
             self.reconnects += 1
+            self.reconnected_at = monotonic()
             self._attach(link)
             log.info("reconnected to the mesh: server=%s", link.address)
             for callback in self.on_reconnect:
