@@ -18,9 +18,9 @@ import (
 )
 
 // Define creates or updates a named queue. It returns once the definition is stored and the queue's
-// router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT. It
-// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue, and
-// LIMIT_EXCEEDED if that user has created too many queues.
+// router shard has applied it. The later of two different concurrent changes to a queue gets
+// CONFLICT. It returns FORBIDDEN if the restrictions of the requesting user do not permit the queue,
+// and LIMIT_EXCEEDED if that user has created too many queues.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()

@@ -48,7 +48,7 @@ type editResult struct {
 // compare-and-swap. It returns once every shard has applied the edit. An invalid edit changes
 // nothing.
 //
-// A concurrent edit causes CONFLICT only if it changes the same keys.
+// A concurrent edit causes CONFLICT only if it changes the same keys, and does not already include this edit.
 func (m *Manager) editConfig(ctx context.Context, e configEdit) (editResult, error) {
 	var first *State // state at the first attempt
 	for {
@@ -67,6 +67,8 @@ func (m *Manager) editConfig(ctx context.Context, e configEdit) (editResult, err
 			}
 			m.cache(edit.after)
 			m.broadcastConfig(edit.after)
+		} else {
+			m.cache(edit.after) // another registry may have stored the same edit
 		}
 		if m.isOffline() || e.confirmsOnlyChange && edit.after == edit.before {
 			return edit, nil
@@ -91,12 +93,12 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	if err != nil {
 		return edit, err
 	}
-	if first != nil && first.doc.revision != doc.revision {
+	edit.differences = config.Diff(doc.set, set)
+	if first != nil && first.doc.revision != doc.revision && len(edit.differences) > 0 {
 		if wanted, err := e.change(first); err == nil && config.Overlap(config.Diff(first.doc.set, wanted), config.Diff(first.doc.set, doc.set)) {
 			return edit, revisionConflictError(doc, "that revision changed the same keys concurrently")
 		}
 	}
-	edit.differences = config.Diff(doc.set, set)
 	declarations := maps.Clone(doc.Declarations)
 	delete(declarations, e.undeclare)
 	edit.after = newState(&configDoc{

@@ -77,7 +77,11 @@ func TestInit_StoresNothingIfVerifyFails(t *testing.T) {
 }
 
 func TestEdit_ConflictsOnlyOnSameKeys(t *testing.T) {
-	for concurrent, conflicts := range map[string]bool{`{"subscriber_retention_ms":2}`: true, `{"observers":{"observer_grace_ms":2}}`: false} {
+	for concurrent, conflicts := range map[string]bool{
+		`{"subscriber_retention_ms":2}`:                                     true,
+		`{"observers":{"observer_grace_ms":2}}`:                             false,
+		`{"subscriber_retention_ms":1,"observers":{"observer_grace_ms":2}}`: false,
+	} {
 		env := registrytest.New(t)
 		m, other := newManager(t, env, Options{}), newManager(t, env, Options{})
 		interfere := sync.OnceFunc(func() {
