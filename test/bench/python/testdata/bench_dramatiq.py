@@ -23,7 +23,8 @@ def load(records: list[dict[str, Any]]) -> None:
 def jobs(items: int) -> float:
     for _ in range(items):
         job.send(SMALL)
-    os.environ["dramatiq_queue_prefetch"] = "200"  # with the default, its threads wait for the next poll
+    # With the default, its threads wait for the next poll.
+    os.environ["dramatiq_queue_prefetch"] = "200"  # noqa: SIM112 - Dramatiq reads this name
     return drain(["dramatiq", "bench_dramatiq", f"--processes={CPUS}"], items)
 
 

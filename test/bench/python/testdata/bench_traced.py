@@ -1,6 +1,6 @@
 """The jobs of a Waybill application that installs its own tracer provider."""
 
-from bench_waybill import app, job, work  # the worker loads `app`
+from bench_waybill import app, job, work  # noqa: F401 - the worker loads `app`
 from driver import SMALL
 from opentelemetry import trace
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter

@@ -40,7 +40,8 @@ def drain(command: list[str], items: int, stages: int = 1) -> float:
         try:
             deadline = time.monotonic() + TIMEOUT
             while sum(log.stat().st_size for log in logs.iterdir()) < 8 * runs:
-                assert worker.poll() is None and time.monotonic() < deadline, "the worker did not finish the backlog"
+                assert worker.poll() is None, "the worker exited before it finished the backlog"
+                assert time.monotonic() < deadline, "the worker did not finish the backlog in time"
                 time.sleep(0.05)
         finally:
             worker.terminate()
