@@ -1,5 +1,5 @@
 # Run `make` to list the targets. docs/development/testing.md describes the test tiers.
-# The targets of CI, test-all, soak and the benchmarks are in test/make.
+# The targets of lint, CI, test-all, soak and the benchmarks are in test/make.
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
@@ -37,12 +37,6 @@ SIM_CASES = $(SIMTEST) -exec '"$(CURDIR)/test/make/process-per-test.sh"' -timeou
 # Tests use a fixed seed by default. SEED_ENV gives a command the caller's WAYBILL_SEED, or else a fresh one.
 SEED_ENV := WAYBILL_SEED=$(or $(WAYBILL_SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
-# The linter takes minutes to compile, so all checkouts share it.
-# renovate: github.com/golangci/golangci-lint/v2
-LINT_VERSION := v2.16.0
-LINT_DIR     := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/waybill-tests/golangci-lint-$(LINT_VERSION)
-LINT         := $(LINT_DIR)/golangci-lint
-
 # renovate: golang.org/x/vuln
 VULNCHECK_VERSION := v1.11.0
 # The URL of the vulnerability database. It can be a local copy (file:///path).
@@ -52,7 +46,7 @@ VULNDB            ?= https://vuln.go.dev
 .NOTPARALLEL:
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build install release run run-cluster test baseline lint vulncheck vet generate fmt fmt-check tidy tidy-check clean
+.PHONY: help build install release run run-cluster test baseline vulncheck vet generate tidy tidy-check clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -99,10 +93,6 @@ baseline: ## Make a commit the release that later changes must stay compatible w
 	rm -f $(FIXTURES)/*-*.jsonl && printf '%s\n' "$$fixtures" >$(FIXTURES)/$(VERSION).jsonl && echo "$(VERSION) $$commit" | tee BASELINE
 	$(if $(findstring -,$(VERSION)),,$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData_FinishesItsWorkExactly -save)
 
-lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
-	@$(LINT) run --allow-parallel-runners $(PATTERNS)
-	@cd $(PEERS) && GOWORK=off $(LINT) run --allow-parallel-runners
-
 # Each module is checked as it is released: without the workspace, which can select newer versions.
 vulncheck: ## Fail if released Go code calls a function with a known vulnerability (needs the network)
 	@status=0; for module in $(filter-out test tools examples internal,$(MODULES)); do echo "$$module:"; \
@@ -112,16 +102,6 @@ vulncheck: ## Fail if released Go code calls a function with a known vulnerabili
 vet: ## Run go vet (lint includes its checks)
 	@$(GO) vet -tags integration,sim $(PATTERNS)
 	@cd $(PEERS) && GOWORK=off $(GO) vet
-
-$(LINT):
-	GOBIN=$(LINT_DIR) $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
-
-fmt: $(LINT) ## Format all code
-	@$(LINT) fmt $(MODULES)
-
-fmt-check:
-	@unformatted=$$("$$($(GO) env GOROOT)/bin/gofmt" -l $(MODULES)); \
-	if [ -n "$$unformatted" ]; then echo "not formatted (run make fmt):"; echo "$$unformatted"; exit 1; fi
 
 # Downloading the whole module graph completes go.work.sum, so that no other go command adds to it.
 tidy: ## Update go.mod, go.sum and go.work.sum after a change of dependencies
@@ -135,6 +115,7 @@ tidy-check:
 clean: ## Remove bin/, dist/ and site/
 	rm -rf bin dist site
 
+include test/make/lint.mk
 include test/make/gate.mk
 include test/make/test-all.mk
 include test/make/soak.mk

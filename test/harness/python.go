@@ -45,14 +45,12 @@ func PythonOfVersion(t testing.TB, version string, packages ...string) string {
 	return filepath.Join(dir, "bin", "python")
 }
 
-// pythonTools are the packages that the SDK's unit tests and checks need.
-var pythonTools = []string{
-	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "mypy==2.5.0", "hypothesis==6.179.0", "ruff==0.17.8",
-}
+// pythonTools are the packages that the SDK's unit tests need.
+var pythonTools = []string{"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "hypothesis==6.179.0"}
 
 // PythonSDK returns a command that runs Python with the given arguments. The interpreter can import the
-// working tree's SDK, the OpenTelemetry SDK with its exporter, mypy, Hypothesis and Ruff. It keeps its caches
-// outside the working tree.
+// working tree's SDK, the OpenTelemetry SDK with its exporter, and Hypothesis. It keeps its caches outside the
+// working tree.
 func PythonSDK(t testing.TB, args ...string) *exec.Cmd {
 	t.Helper()
 	return PythonSDKWith(t, pythonTools, args...)
@@ -75,7 +73,6 @@ func pythonSDKCommand(t testing.TB, python string, args []string) *exec.Cmd {
 	cache := filepath.Join(filepath.Dir(python), "..", "cache")
 	cmd := exec.Command(python, args...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(sdkDir(t, "python"), "src"),
-		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "MYPY_CACHE_DIR="+filepath.Join(cache, "mypy"),
-		"HYPOTHESIS_STORAGE_DIRECTORY="+filepath.Join(cache, "hypothesis"), "RUFF_NO_CACHE=true")
+		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "HYPOTHESIS_STORAGE_DIRECTORY="+filepath.Join(cache, "hypothesis"))
 	return cmd
 }

@@ -49,9 +49,10 @@ func WriteFiles(t testing.TB, dir string, files map[string][]byte) {
 	}
 }
 
-// TypeScript type-checks and compiles a program that imports the TypeScript SDK, and returns the path of
+// TypeScript compiles a program that imports the TypeScript SDK, and returns the path of
 // its JavaScript file. The SDK's compiled unit tests are in the same directory. packages (NAME@VERSION)
 // are needed in addition to the SDK's dependencies. The build is cached by the hash of its sources.
+// It does not check types, which `make lint` does.
 func TypeScript(t testing.TB, program string, packages ...string) string {
 	t.Helper()
 	sources := TypeScriptSources(t)
@@ -90,7 +91,7 @@ func compileTypeScript(t testing.TB, modules, dir string, sources map[string][]b
 	}
 	defer os.RemoveAll(work)
 	WriteFiles(t, work, sources)
-	tsc := exec.CommandContext(t.Context(), "node", filepath.Join(modules, "node_modules", "typescript", "bin", "tsc"), "-p", filepath.Join(work, "test"))
+	tsc := exec.CommandContext(t.Context(), "node", filepath.Join(modules, "node_modules", "typescript", "bin", "tsc"), "--noCheck", "-p", filepath.Join(work, "test"))
 	if out, err := tsc.CombinedOutput(); err != nil {
 		t.Fatalf("tsc: %v\n%s", err, out)
 	}

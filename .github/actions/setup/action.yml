@@ -33,5 +33,5 @@ runs:
           ~/.cache/go-build
           ~/.cache/golangci-lint
           ~/.cache/waybill-tests/golangci-lint-*
-        key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'Makefile', 'BASELINE') }}
+        key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'Makefile', 'test/make/lint.mk', 'BASELINE') }}
         restore-keys: go-gate-

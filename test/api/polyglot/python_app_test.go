@@ -17,8 +17,8 @@ import (
 
 // pythonHosts are the frameworks, servers and tools of sdk/python/tests/integration.
 var pythonHosts = append([]string{
-	"django==6.1.4", "django-stubs==6.1.4", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.59.1",
-	"httpx==0.29.0", "pytest-django==4.14.0", "mypy==2.5.0", "watchfiles==1.3.0",
+	"django==6.1.4", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.59.1",
+	"httpx==0.29.0", "pytest-django==4.14.0", "watchfiles==1.3.0",
 	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2",
 }, importPackages...)
 
@@ -28,7 +28,7 @@ var importPackages = []string{"flask==3.1.3", "psycopg[binary]==3.3.11", "pytest
 // crawlerPackages are those of examples/ingest and its test.
 var crawlerPackages = []string{
 	"boto3==1.45.14", "huggingface_hub==2.9.0", "numpy==2.6.0", "onnxruntime==1.32.0", "tokenizers==1.0.1",
-	"pytest==9.2.0", "mypy==2.5.0", "flit_core==4.2.0",
+	"pytest==9.2.0", "flit_core==4.2.0",
 }
 
 // installPythonSDK returns a function that runs a Python module in sdk/python. The module sees only the SDK that was
@@ -39,7 +39,7 @@ func installPythonSDK(t *testing.T, packages []string, variables ...string) func
 	site, cache := filepath.Join(dir, "site"), filepath.Join(filepath.Dir(python), "..", "cache")
 	env := append(slices.Concat(os.Environ(), variables), "PYTHONPATH="+site, "PATH="+filepath.Join(site, "bin")+":"+os.Getenv("PATH"),
 		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "WAYBILL_PROGRAM="+harness.Binary(t),
-		"MYPY_CACHE_DIR="+filepath.Join(cache, "mypy"), "PYTEST_ADDOPTS=-p no:cacheprovider --tb=short")
+		"PYTEST_ADDOPTS=-p no:cacheprovider --tb=short")
 	run := func(t *testing.T, args ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), python, append([]string{"-m"}, args...)...)
@@ -64,12 +64,6 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 	t.Parallel()
 	run := installPythonSDK(t, pythonHosts, startPostgres(t)...)
 
-	t.Run("types", func(t *testing.T) {
-		run(t, "mypy", "tests/typing_cases.py", repo.Path("examples/tutorial/python/wordcount.py"))
-		run(t, "mypy", "src/waybill")
-		run(t, "mypy", repo.Path("examples/import"))
-		run(t, "mypy", repo.Path("examples/agent/server.py"))
-	})
 	for _, name := range []string{"app", "runs", "late", "manage", "worker", "handlers", "hosts", "django", "shop", "import", "job_ends", "agent"} {
 		t.Run(name, func(t *testing.T) {
 			run(t, "pytest", "-p", "no:django", "tests/integration/test_"+name+".py")
@@ -81,6 +75,5 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 func TestPython_CrawlsAndEmbedsSite(t *testing.T) {
 	t.Parallel()
 	run := installPythonSDK(t, crawlerPackages, append(seaweed.Start(t).Env(), "INGEST_BLOBS=s3://"+seaweed.Bucket+"/ingest")...)
-	run(t, "mypy", repo.Path("examples/ingest"))
 	run(t, "pytest", "tests/integration/test_ingest.py")
 }

@@ -57,26 +57,6 @@ func pythonQuickStart(t *testing.T) (program string, commands [3]string) {
 	return blocks[1][1], [3]string{blocks[0][1], blocks[2][1], blocks[3][1]}
 }
 
-func TestPython_PassesStrictTypeCheck(t *testing.T) {
-	t.Parallel()
-	program, _ := pythonQuickStart(t)
-	quickStart := filepath.Join(t.TempDir(), "quickstart.py")
-	if err := os.WriteFile(quickStart, []byte(program), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	cmd := harness.PythonSDK(t, "-m", "mypy", "--config-file", "pyproject.toml", "src/waybill", "tests/typing_cases.py", quickStart,
-		"--exclude", "django|pytest") // TestPython_WorksInRealApplications has those libraries
-	cmd.Dir = repo.Path("sdk/python")
-	cmd.Env = append(cmd.Env, "PYTHONPATH=")
-	runToEnd(t, cmd)
-}
-
-func TestPython_PassesFormatterAndLinter(t *testing.T) {
-	t.Parallel()
-	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "format", "--check", repo.Path("sdk/python"), repo.Path("examples")))
-	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "check", repo.Path("sdk/python"), repo.Path("examples")))
-}
-
 func TestPython_PassesUnitTests(t *testing.T) {
 	t.Parallel()
 	args := []string{"-m", "unittest", "discover", repo.Path("sdk/python/tests")}

@@ -24,7 +24,7 @@ func typescriptDriver(t *testing.T) *exec.Cmd {
 	return exec.Command("node", harness.TypeScript(t, typescriptDriverSource))
 }
 
-// Building the driver also type-checks the SDK and its unit tests in strict mode.
+// Building the driver also compiles the unit tests.
 func TestTypeScript_PassesUnitTests(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(harness.TypeScript(t, typescriptDriverSource)), "*.test.js"))
@@ -35,16 +35,6 @@ func TestTypeScript_PassesUnitTests(t *testing.T) {
 	node.Dir = repo.Path("sdk/typescript")
 	if out, err := node.CombinedOutput(); err != nil {
 		t.Errorf("node --test: %v\n%s", err, out)
-	}
-}
-
-// biome.jsonc selects the SDK and the examples.
-func TestTypeScript_PassesFormatterAndLinter(t *testing.T) {
-	t.Parallel()
-	biome := exec.CommandContext(t.Context(), filepath.Join(harness.TypeScriptModules(t), "node_modules", ".bin", "biome"), "ci", "--error-on-warnings")
-	biome.Dir = repo.Root()
-	if out, err := biome.CombinedOutput(); err != nil {
-		t.Errorf("biome ci: %v; run `npm run format` in sdk/typescript\n%s", err, out)
 	}
 }
 

@@ -31,7 +31,7 @@ const (
 
 var (
 	pythonDrivers = []string{"psycopg[binary]==3.3.11", "psycopg2-binary==2.9.13", "asyncpg==0.32.0", "django==5.2.20"}
-	pgPackages    = []string{"pg@8.23.1", "@types/pg@8.23.1"}
+	pgPackages    = []string{"pg@8.23.1"}
 )
 
 type publishFunc func(ctx context.Context, to client.Destination, data []byte, opts ...client.PublishOption) (string, error)
