@@ -62,9 +62,7 @@ func (t *topology) ensureQueue(ctx context.Context, n names, name string, args a
 		return err
 	}
 	err = t.checkExisting(ctx, n, args, c)
-	if _, isWanted := args[argumentStrategy]; isWanted || c.Argument != argumentStrategy { // earlier releases always set it
-		t.reportConflict(c)
-	}
+	t.reportConflict(c)
 	return err
 }
 
