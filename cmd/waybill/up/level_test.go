@@ -38,7 +38,7 @@ func requireNil(t *testing.T, err error) {
 // These texts identify the refusals of data above and below the supported levels.
 const (
 	newerRefusal = "written by a newer version"
-	olderRefusal = "commit e5b608dd"
+	olderRefusal = "no release has written such data"
 )
 
 func wantRefusal(t *testing.T, what string, err error, text string) {

@@ -213,12 +213,14 @@ func TestOpen_RecreatesMemoryStreams(t *testing.T) {
 	}
 }
 
-func TestOpen_RefusesOlderStreamsWithoutRecord(t *testing.T) {
+// After a rollback, 0.4.0 needs the mark to rebuild a lost mesh record.
+func TestOpen_MarksStreamsWithOldestLevel(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	_, err := f.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: shardmap.StreamName("router", 0), Metadata: map[string]string{"waybill.shards": "1"}})
-	f.must(err)
-	f.wantRefusal(layout.Options{AcceptLoss: true}, protocol.CodeUnsupported, "commit e5b608dd")
+	f.open(layout.Options{Service: "dlq", Shards: 1})
+	if got := f.config(shardmap.StreamName("dlq", 0)).Metadata["waybill.level"]; got != "6" {
+		t.Errorf("got the level %q, want 6", got)
+	}
 }
 
 func TestOpen_ReservesStorageIfAccountRequiresMaxBytes(t *testing.T) {

@@ -45,8 +45,8 @@ type Options struct {
 // instances may call it concurrently.
 //
 // Open waits until ctx ends while JetStream has no leader or quorum. It returns INVALID_ARGS for a
-// count that is out of range, UNSUPPORTED for data in an earlier layout or at a format level that this
-// build does not support, and CONFLICT if o or a store contradicts the record or if a store has been lost.
+// count that is out of range, UNSUPPORTED for data at a format level that this build does not support,
+// and CONFLICT if o or a store contradicts the record or if a store has been lost.
 func Open(ctx context.Context, js jetstream.JetStream, o Options) (*Record, error) {
 	if err := cmp.Or(CheckReplicas(o.Replicas), CheckShards(o.Shards)); err != nil {
 		return nil, err
@@ -195,9 +195,6 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 		shards, err := strconv.Atoi(config.Metadata[metaShards])
 		if err != nil || shards < 1 || shards > MaxShards {
 			return protocol.Errorf(protocol.CodeConflict, "stream %s was not created by Waybill: its metadata %s is %q, want a number of shards", name, metaShards, config.Metadata[metaShards])
-		}
-		if config.Metadata[metaLevel] == "" {
-			return format.OlderData("stream " + name)
 		}
 		if !o.AcceptLoss {
 			return protocol.Errorf(protocol.CodeConflict, "stream %s exists, but the mesh record in the bucket %s is missing: "+

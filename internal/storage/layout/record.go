@@ -151,7 +151,7 @@ func Read(ctx context.Context, nc *nats.Conn) (*Record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the mesh record: %w", err)
 	}
-	r := &Record{Level: format.First, Services: map[string]Service{}}
+	r := &Record{Services: map[string]Service{}}
 	if err := kvdoc.Unmarshal(entry.Value(), r); err != nil {
 		return nil, err
 	}

@@ -77,7 +77,7 @@ const (
 	metaShards = "waybill.shards"
 	metaHash   = "waybill.hash"
 	hashXXH64  = "xxh64"
-	// metaLevel is a lower bound on the format level of the stream's data. It matters only if the mesh record is lost.
+	// metaLevel is a lower bound on the format level of the stream's data. Without it, 0.4.0 does not rebuild a lost mesh record.
 	metaLevel = "waybill.level"
 )
 

@@ -46,16 +46,11 @@ func (b Build) Check(subject string, level Level) error {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s was written by a newer version of Waybill (format level %d, but this version supports at most level %d): "+
 			"run the newer version; a finalized upgrade cannot be rolled back", subject, level, b.Newest)
 	case level < b.Oldest:
-		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: %s",
-			subject, level, b.Oldest, olderDataRemedy)
+		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: "+
+			"no release has written such data, so restore a backup or start with new data", subject, level, b.Oldest)
 	default:
 		return nil
 	}
-}
-
-// OlderData returns the UNSUPPORTED error for data whose level is unknown, but below Oldest.
-func OlderData(subject string) error {
-	return protocol.Errorf(protocol.CodeUnsupported, "%s has a format level below %d, and nothing was changed: %s", subject, Oldest, olderDataRemedy)
 }
 
 // Gate holds the mesh's level as one instance knows it, and decides which features the instance may

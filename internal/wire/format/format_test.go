@@ -52,8 +52,8 @@ func TestCurrent_HasValidTable(t *testing.T) {
 func TestCurrent_RefusesOlderDataWithInstructions(t *testing.T) {
 	for level := format.First; level < format.Oldest; level++ {
 		err := format.Current().Check("the data", level)
-		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "0.3.0 (commit e5b608dd)") || !strings.Contains(err.Error(), "drain") {
-			t.Errorf("level %d: got %v, want UNSUPPORTED with the commit of 0.3.0 and the advice to drain the mesh", level, err)
+		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "at least level 6") || !strings.Contains(err.Error(), "restore a backup") {
+			t.Errorf("level %d: got %v, want UNSUPPORTED with the oldest level and the advice to restore a backup", level, err)
 		}
 	}
 }
