@@ -1,6 +1,7 @@
 """Starting a run of a pipeline, and its handle. See docs/how-to/pipelines.md."""
 
 import dataclasses
+import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypedDict
 
@@ -11,7 +12,7 @@ from waybill._client._execution import ExecutionStatus
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
 from waybill._client._recording import RECORDER
-from waybill._client._transaction import Executor, insert_request, new_message_id
+from waybill._client._transaction import Executor, insert_request
 from waybill._client._wait import Wait
 from waybill._wire import _labels, _names, _options
 from waybill._wire._concurrency import run_inline
@@ -68,7 +69,7 @@ def new_id(application: str, chosen: str | None) -> str:
     if chosen is not None:
         return chosen
     # A shortened name could be that of another application.
-    return new_message_id() if len(application) > _MAX_ID_PREFIX else f"{application}-{new_message_id()}"
+    return str(uuid.uuid7()) if len(application) > _MAX_ID_PREFIX else f"{application}-{uuid.uuid7()}"
 
 
 def _encode_options(options: RunOptions) -> dict[str, object]:

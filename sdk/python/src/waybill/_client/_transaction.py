@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import os
 import time
 import uuid
 from typing import Any, Protocol, Unpack
@@ -144,10 +145,12 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
 
 
 def new_message_id() -> str:
-    """Return a UUID of version 7."""
-    random = str(uuid.uuid4())
-    milliseconds = f"{time.time_ns() // 1_000_000:012x}"
-    return f"{milliseconds[:8]}-{milliseconds[8:]}-7{random[15:]}"
+    """Return a UUID of version 7 with the current time.
+
+    `uuid.uuid7` stays in the future after the clock has been set back, and the mesh refuses such a message id.
+    """
+    milliseconds = time.time_ns() // 1_000_000
+    return str(uuid.UUID(bytes=milliseconds.to_bytes(6) + os.urandom(10), version=7))
 
 
 def _check_json(data: bytes) -> None:
