@@ -69,7 +69,7 @@ linters:
             - $gostd
             - github.com/waybill-mq/waybill/pkg
             - github.com/cespare/xxhash/v2 # the shard hash; OpenTelemetry already depends on it
-            - github.com/google/uuid
+            - github.com/google/uuid # the type of protocol.MessageID, which is frozen; other UUIDs use the standard library
             - github.com/nats-io
             - go.opentelemetry.io/otel
         # Services must not import each other.

@@ -19,7 +19,7 @@ const (
 var lastStamp atomic.Int64
 
 // NewID returns a UUID of version 7 with the mesh time now. The IDs of a process increase, unless that time goes back
-// by more than a second. In contrast, uuid.NewV7 uses the highest system time that it has ever read.
+// by more than a second. In contrast, uuid.NewV7 uses the system time.
 func NewID(now time.Time) uuid.UUID {
 	const version = 7
 	id, stamp := uuid.New(), nextStamp(now.UnixMilli()<<counterBits)

@@ -5,8 +5,7 @@ import (
 	"context"
 	"slices"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/internal/blobref"
@@ -127,7 +126,7 @@ func (a *App) planStart(inputs []Input, final *outgoing, opts []StartOption) (*s
 }
 
 func (a *App) newExecutionID() string {
-	random := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
+	random := uuid.NewV7().String()
 	if id := a.name + "-" + random; len(id) <= scope.MaxToken {
 		return id
 	}

@@ -4,8 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -72,7 +71,7 @@ func observerSpec(topic string, h Handler, opts []WorkOption) (clientwire.Subscr
 	case spec.ObserverID != "":
 		spec.Ref = clientwire.RefStableID
 	case spec.Group == "":
-		spec.ObserverID = uuid.NewString()
+		spec.ObserverID = uuid.NewV4().String()
 	}
 	return spec, err
 }

@@ -9,8 +9,7 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -78,7 +77,7 @@ func PublishTx[R any](
 		}
 	}
 	if dedupID == "" {
-		id := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
+		id := uuid.NewV7().String()
 		handle, dedupID = scope.Handle(to.shardKey, id), clientwire.DedupMessageID+id
 	}
 	if m.UniqueKey != "" && !m.Replace || m.onceKey != "" {

@@ -32,8 +32,8 @@ var readSlots chan struct{}
 
 // lastIDTime keeps the times in new message ids from going back. Each bubble resets it, or its ids would be ahead of its clock.
 //
-//go:linkname lastIDTime github.com/google/uuid.lastV7time
-var lastIDTime int64
+//go:linkname lastIDTime uuid.v7lastTimestamp
+var lastIDTime uint64
 
 // startWatchdog prints all goroutines and ends the process unless the timer is stopped within ten minutes. These
 // are simulated minutes if the caller is in a bubble.

@@ -4,8 +4,7 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -61,7 +60,7 @@ func (s *suite) skipIsFinal() {
 	equal(s, "time to resume", failed.ResumableUntil.Sub(failed.EndedAt), 7*24*time.Hour)
 	equal(s, "reason", failed.Reason, protocol.EndFailedItems)
 	equal(s, "cause", failed.Cause, "an item of stage r failed: corrupt page")
-	s.skipItems(protocol.CodeConflict, id, uuid.NewString())
+	s.skipItems(protocol.CodeConflict, id, uuid.NewV4().String())
 	s.wantItems(s.status(), 1, 0, item)
 
 	s.skipItems("", id, id)

@@ -2,12 +2,11 @@ package brokertest
 
 import (
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -186,11 +185,10 @@ func (s *suite) resultNotKept() {
 // resultOfChosenID waits for a job before it is published with an ID that its producer has chosen.
 func (s *suite) resultOfChosenID() {
 	s.define(keepResults)
-	now := fmt.Sprintf("%012x", time.Now().UnixMilli()) // uuid.NewV7 never goes back, so it can be ahead of fake time
-	id, headers := now[:8]+"-"+now[8:]+"-7"+uuid.NewString()[15:], jobHeader("f")
+	id, headers := uuid.NewV7().String(), jobHeader("f")
 	_, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: s.jobHandle(id), WaitMs: 1})
 	equal(s, "wait before the publish", err, nil)
-	for dedup, want := range map[string]string{id: id, uuid.NewString(): "", "x": ""} {
+	for dedup, want := range map[string]string{id: id, uuid.NewV4().String(): "", "x": ""} {
 		headers.Set(protocol.HeaderDedup, clientwire.DedupMessageID+dedup)
 		ack, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(`1`), headers)
 		if ack.MessageID != want || want == "" && refused.Code != protocol.CodeInvalidArgs {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -201,7 +201,7 @@ func TestDLQ_StoresOversizedMessageWholeAndShowsItsStart(t *testing.T) {
 	m := startMesh(t, at)
 	p := &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	p.work("large", "r")
-	id, body := uuid.NewString(), bytes.Repeat([]byte("0123456789abcdef"), size/16)
+	id, body := uuid.NewV4().String(), bytes.Repeat([]byte("0123456789abcdef"), size/16)
 	p.put("queue:large:r", amqp.Publishing{MessageId: id, Headers: amqp.Table{"x-tenant": "acme"}, Body: body})
 	p.awaitDepth("queue:large:r.dlq", 1)
 	var letter protocol.DeadLetter

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"uuid"
 
-	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -193,7 +193,7 @@ func (p *fixture) deadLetterPagination() {
 			"Waybill-Published-At": now.UnixNano(), "Waybill-Last-Failure": now.Add(-time.Duration(i) * time.Second).UnixNano(),
 			"Waybill-Reason": "failed", "Waybill-Error": text,
 		}
-		if err := ch.PublishWithContext(p.Context(), "", dead, true, false, amqp.Publishing{MessageId: uuid.NewString(), Headers: headers}); err != nil {
+		if err := ch.PublishWithContext(p.Context(), "", dead, true, false, amqp.Publishing{MessageId: uuid.NewV4().String(), Headers: headers}); err != nil {
 			p.Fatal(err)
 		}
 	}

@@ -9,8 +9,7 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
@@ -45,7 +44,7 @@ func executionOwnedBy(t *testing.T, node *harness.Node) string {
 		return len(owned.Shards) > 0
 	})
 	for {
-		if execution := uuid.NewString(); slices.Contains(owned.Shards, shardhost.NewRouterShards(owned.Total).ForQueue(scope.ScopedName(execution, "unique"))) {
+		if execution := uuid.NewV4().String(); slices.Contains(owned.Shards, shardhost.NewRouterShards(owned.Total).ForQueue(scope.ScopedName(execution, "unique"))) {
 			return execution
 		}
 	}

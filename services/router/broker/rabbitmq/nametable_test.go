@@ -7,8 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 )
 
 // refusals reserves n names and returns how many were refused.
@@ -24,7 +23,7 @@ func refusals(table *nameTable, n int, name func(i int) string) (refused int) {
 func TestNameTable_RefusesOnlyOverfullBuckets(t *testing.T) {
 	t.Parallel()
 	table := &nameTable{prefix: raftPrefix("/"), names: map[string]nameEntry{}}
-	if got := refusals(table, 3000, func(int) string { return "iii.orders.observer:" + uuid.NewString() + ".dlq" }); got > 0 {
+	if got := refusals(table, 3000, func(int) string { return "iii.orders.observer:" + uuid.NewV4().String() + ".dlq" }); got > 0 {
 		t.Errorf("got %d refusals of random names, want none", got)
 	}
 	table = &nameTable{prefix: raftPrefix("/"), names: map[string]nameEntry{}}

@@ -4,8 +4,7 @@ import (
 	"strconv"
 	"testing"
 	"time"
-
-	"github.com/google/uuid"
+	"uuid"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -68,7 +67,7 @@ func TestDeleteQueue_DeletesRetryStates(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		for range 2*maxStateDeletions + 1 {
-			f.ledger.metadata[broker.RetryStateKey("fake", uuid.NewString()+"\nq")] = []byte(`{"attempt":2}`)
+			f.ledger.metadata[broker.RetryStateKey("fake", uuid.NewV4().String()+"\nq")] = []byte(`{"attempt":2}`)
 		}
 		f.advance(0)
 		f.failOver()
