@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,16 +30,14 @@ func newNodeProject(t *testing.T, dir string, files map[string][]byte) *nodeProj
 	clone := t.TempDir()
 	harness.WriteFiles(t, filepath.Join(clone, "sdk", "typescript"), harness.TypeScriptSources(t))
 	harness.WriteFiles(t, filepath.Join(clone, dir), files)
-	return &nodeProject{dir: filepath.Join(clone, dir), env: []string{
-		"WAYBILL=" + clone, "WAYBILL_PROGRAM=" + harness.Binary(t),
-		"npm_config_prefer_offline=true", "npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false",
-	}}
+	return &nodeProject{dir: filepath.Join(clone, dir), env: []string{"WAYBILL=" + clone, "WAYBILL_PROGRAM=" + harness.Binary(t)}}
 }
 
 func (p *nodeProject) shell(script string, env ...string) *exec.Cmd {
 	cmd := exec.Command("sh", "-ec", script)
 	cmd.Dir = p.dir
-	cmd.Env = append(append(os.Environ(), p.env...), env...)
+	npm := []string{"npm_config_prefer_offline=true", "npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false"}
+	cmd.Env = slices.Concat(os.Environ(), npm, p.env, env)
 	return cmd
 }
 
@@ -85,7 +84,7 @@ func TestTypeScript_ClientAndWorkerPassMeshTests(t *testing.T) {
 // The test is not parallel: it compiles the SDK, which takes minutes on cores that it shares with other tests.
 func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
 	blocks := codeBlocks(t, harness.TypeScriptSources(t)["README.md"], 4)
-	files := readFiles(t, "testdata/hosts", "app.cts", "check.mjs")
+	files := readFiles(t, "testdata/hosts", "app.cts", "check.mjs", "jest.test.cjs")
 	files["package.json"], files["jobs.mts"], files["main.mts"] = []byte("{}"), []byte(blocks[1]), []byte(blocks[2])
 	p := newNodeProject(t, "project", files)
 	commands := strings.Split(blocks[3], "\n")
@@ -108,7 +107,7 @@ func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
 // checkNodeHosts uses the installed archive in the ways that the quick start, an ES module, does not.
 func checkNodeHosts(t *testing.T, p *nodeProject) {
 	t.Helper()
-	tools := filepath.Join(harness.NodeModules(t, "@arethetypeswrong/cli@0.18.6", "esbuild@0.28.2"), "node_modules", ".bin")
+	tools := filepath.Join(harness.NodeModules(t, "@arethetypeswrong/cli@0.18.6", "esbuild@0.28.2", "jest@30.5.2"), "node_modules", ".bin")
 	runToEnd(t, p.shell(`"$TOOLS/attw" --no-definitely-typed ./*.tgz`, "TOOLS="+tools))
 	for output, build := range map[string]string{
 		"./app.cjs":    "npx tsc --strict --target es2022 --lib es2023,dom --types node --module commonjs app.cts",
@@ -121,6 +120,8 @@ func checkNodeHosts(t *testing.T, p *nodeProject) {
 		runToEnd(t, p.shell("node check.mjs "+output, address))
 		stopProgram(t, worker)
 	}
+	// Jest has its own module loader, which cannot require an ES module without an experimental flag of Node.js.
+	runToEnd(t, p.shell(`"$TOOLS/jest" --runInBand jest.test.cjs`, "TOOLS="+tools))
 }
 
 // Like the quick start, this test compiles the SDK and is not parallel.
