@@ -42,6 +42,10 @@ jobs:
           go-version: "1.27"
           check-latest: true
           cache: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v6 # installs the version in .python-version
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -106,8 +106,9 @@ test-stocknats:
 test-security:
 	$(SUITETEST) ./test/brokers/conformance ./test/operations/security -skip TestBuiltin_TwoInstances
 
+# test-release runs the skipped test.
 test-languages:
-	$(SUITETEST) ./test/api/polyglot
+	$(SUITETEST) ./test/api/polyglot -skip ^TestInstall_
 
 test-relay:
 	$(SUITETEST) ./test/api/relay
@@ -128,6 +129,7 @@ test-deploy:
 test-release test-archives: export GOGC = 400
 test-release:
 	$(SUITETEST) ./tools/release -skip TestMakeRelease
+	$(SUITETEST) ./test/api/polyglot -run ^TestInstall_
 
 test-archives:
 	$(SUITETEST) ./tools/release -run TestMakeRelease

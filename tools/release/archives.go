@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"os"
@@ -17,7 +18,10 @@ var (
 	syft       = toolcache.Program{Command: "syft", Conda: "syft=1.44.0", Go: "github.com/anchore/syft/cmd/syft@v1.44.0"}
 )
 
-// buildArchives runs GoReleaser on the prepared modules, and moves its archives, SBOMs and checksums to
+// archives returns the directory of the files that a GitHub release offers.
+func (s *stage) archives() string { return filepath.Join(s.dist, "archives") }
+
+// buildArchives runs GoReleaser on the prepared modules, and moves its archives and SBOMs to
 // s.dist. The build downloads modules into modCache, because the user's module cache would keep a
 // version forever, even if it is never published or is built again from another commit.
 func (s *stage) buildArchives(ctx context.Context, modCache string, log io.Writer) error {
@@ -43,21 +47,35 @@ func (s *stage) buildArchives(ctx context.Context, modCache string, log io.Write
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("GoReleaser failed, and dist/ was not changed: %w", err)
 	}
-	built, archives := filepath.Join(s.source, "dist"), filepath.Join(s.dist, "archives")
+	built := filepath.Join(s.source, "dist")
 	checksums, err := os.ReadFile(filepath.Join(built, "checksums.txt"))
 	if err != nil {
 		return err
 	}
-	if err := os.Mkdir(archives, 0o755); err != nil {
-		return err
-	}
 	for line := range strings.Lines(string(checksums)) {
 		_, name, _ := strings.Cut(strings.TrimSpace(line), "  ")
-		if err := os.Rename(filepath.Join(built, name), filepath.Join(archives, name)); err != nil {
+		if err := os.Rename(filepath.Join(built, name), filepath.Join(s.archives(), name)); err != nil {
 			return err
 		}
 	}
-	return os.WriteFile(filepath.Join(archives, "checksums.txt"), checksums, 0o644)
+	return nil
+}
+
+// writeChecksums lists the files of dir in its checksums.txt, in the format of sha256sum.
+func writeChecksums(dir string) error {
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	var checksums []byte
+	for _, file := range files {
+		data, err := os.ReadFile(filepath.Join(dir, file.Name()))
+		if err != nil {
+			return err
+		}
+		checksums = fmt.Appendf(checksums, "%x  %s\n", sha256.Sum256(data), file.Name())
+	}
+	return os.WriteFile(filepath.Join(dir, "checksums.txt"), checksums, 0o644)
 }
 
 // goEnv returns environment variables with which the go command takes Waybill's modules from s.dist, and

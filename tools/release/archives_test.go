@@ -16,6 +16,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/tools/release/releasetest"
 	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
@@ -37,11 +38,11 @@ func TestWorkflows_PassActionlint(t *testing.T) {
 
 // The tests named TestMakeRelease compile every dependency for other platforms, so only test-archives runs them.
 func TestMakeRelease_BuildsArchives(t *testing.T) {
-	checkout := newCheckout(t)
+	checkout := releasetest.NewCheckout(t, root)
 	before := repositoryState(t, checkout)
 	// The second release also shows that nothing of the first one remains in dist/.
 	run(t, checkout, nil, "make", "release", "VERSION=0.1.0", "SERVICE=")
-	checkArchives(t, checkout, slices.Collect(maps.Keys(programs)), "0.1.0", "v0.1.0")
+	checkArchives(t, checkout, slices.Collect(maps.Keys(programs)), "0.1.0", "v0.1.0", "waybill-0.1.0-py3-none-any.whl", "waybill-mq-client-0.1.0.tgz")
 	run(t, checkout, nil, "make", "release", "VERSION=0.1.1", "SERVICE=router")
 	checkArchives(t, checkout, []string{"waybill-router"}, "0.1.1", "v0.1.1-router")
 	if got := repositoryState(t, checkout); got != before {
@@ -54,8 +55,8 @@ func TestMakeRelease_SDKAndCLICompileForWindows(t *testing.T) {
 }
 
 // checkArchives verifies that dist/archives holds exactly an archive and an SBOM for each of the named
-// programs on each platform, and their checksums.
-func checkArchives(t *testing.T, checkout string, names []string, version, sdkVersion string) {
+// programs on each platform, the packages, and their checksums.
+func checkArchives(t *testing.T, checkout string, names []string, version, sdkVersion string, packages ...string) {
 	t.Helper()
 	dir := filepath.Join(checkout, "dist", "archives")
 	read := func(name string) []byte {
@@ -63,15 +64,17 @@ func checkArchives(t *testing.T, checkout string, names []string, version, sdkVe
 		must(t, err)
 		return data
 	}
-	var want []string
+	files := slices.Clone(packages)
 	for _, name := range names {
 		for _, platform := range []string{"linux_amd64", "linux_arm64", "darwin_amd64", "darwin_arm64"} {
 			archive := fmt.Sprintf("%s_%s_%s.tar.gz", name, version, platform)
-			for _, file := range []string{archive, archive + ".spdx.json"} {
-				want = append(want, fmt.Sprintf("%x  %s\n", sha256.Sum256(read(file)), file))
-			}
+			files = append(files, archive, archive+".spdx.json")
 			checkSBOM(t, read(archive+".spdx.json"), checkProgram(t, filepath.Join(dir, archive), name, platform, version), sdkVersion)
 		}
+	}
+	want := make([]string, len(files))
+	for i, file := range files {
+		want[i] = fmt.Sprintf("%x  %s\n", sha256.Sum256(read(file)), file)
 	}
 	slices.Sort(want)
 	if got := slices.Sorted(strings.Lines(string(read("checksums.txt")))); !slices.Equal(got, want) {

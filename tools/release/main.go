@@ -20,9 +20,10 @@ import (
 func main() {
 	version := flag.String("version", "", "The version to release, such as 0.1.0.")
 	service := flag.String("service", "", "The service to release alone. The default is to release everything.")
+	hasPrograms := flag.Bool("programs", true, "Build the archives of the programs, which takes minutes.")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := release(ctx, ".", *version, *service, os.Stdout)
+	err := release(ctx, ".", *version, *service, *hasPrograms, os.Stdout)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
@@ -31,7 +32,7 @@ func main() {
 }
 
 // release builds the commit that is checked out in root. It replaces root/dist only if it succeeds.
-func release(ctx context.Context, root, version, service string, log io.Writer) error {
+func release(ctx context.Context, root, version, service string, hasPrograms bool, log io.Writer) error {
 	root, err := filepath.Abs(root)
 	if err != nil {
 		return err
@@ -53,19 +54,45 @@ func release(ctx context.Context, root, version, service string, log io.Writer) 
 	}
 	defer os.RemoveAll(work)
 	s := &stage{plan: p, source: filepath.Join(work, "source"), dist: filepath.Join(work, "dist")}
-	if err := s.prepareModules(ctx, root); err != nil {
+	if err := s.packLibraries(ctx, root); err != nil {
 		return err
 	}
-	if err := s.buildArchives(ctx, filepath.Join(work, "modcache"), log); err != nil {
+	if hasPrograms {
+		if err := s.buildArchives(ctx, filepath.Join(work, "modcache"), log); err != nil {
+			return err
+		}
+	}
+	if err := writeChecksums(s.archives()); err != nil {
+		return err
+	}
+	tags, err := git(ctx, s.source, "tag", "--list", "--no-column", "--format=  %(refname:strip=2)")
+	if err != nil {
 		return err
 	}
 	dist := filepath.Join(root, "dist")
 	if err := errors.Join(os.RemoveAll(dist), os.Rename(s.dist, dist)); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(log, "Built these modules and their archives in %s. Nothing was published; see docs/development/releasing.md.\n  %s\n",
-		dist, strings.Join(p.tags(), "\n  "))
+	_, err = fmt.Fprintf(log, "Built a release with these tags in %s. Nothing was published; see docs/development/releasing.md.\n%s\n", dist, tags)
 	return err
+}
+
+// packLibraries writes the Go modules, the packages of the other SDKs and the tags of all of them to s.dist. A service
+// that is released alone has only modules.
+func (s *stage) packLibraries(ctx context.Context, root string) error {
+	if err := errors.Join(os.MkdirAll(s.archives(), 0o755), s.prepareModules(ctx, root)); err != nil {
+		return err
+	}
+	steps := []func(context.Context) error{s.commitRelease}
+	if s.service == "" {
+		steps = []func(context.Context) error{s.setPythonVersion, s.commitRelease, s.packPython, s.packTypeScript}
+	}
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return s.bundleTags(ctx)
 }
 
 func checkClean(ctx context.Context, root string) error {

@@ -33,7 +33,7 @@ type preparedModule struct {
 }
 
 // prepareModules copies the commit that is checked out in root to s.source and makes its modules usable
-// outside the repository. It writes them to s.dist twice: as a module proxy and as a bundle of git tags.
+// outside the repository. It writes them to s.dist as a module proxy, and stages their changes.
 func (s *stage) prepareModules(ctx context.Context, root string) (err error) {
 	if err := os.MkdirAll(s.source, 0o755); err != nil {
 		return err
@@ -51,7 +51,6 @@ func (s *stage) prepareModules(ctx context.Context, root string) (err error) {
 		return err
 	}
 	s.prepared = map[string]preparedModule{}
-	var tree string
 	for _, m := range s.modules {
 		if err := s.pinSiblings(m); err != nil {
 			return err
@@ -59,14 +58,15 @@ func (s *stage) prepareModules(ctx context.Context, root string) (err error) {
 		if _, err := git(ctx, s.source, "add", "--force", moduleDir(m)); err != nil {
 			return err
 		}
-		if tree, err = git(ctx, s.source, "write-tree"); err != nil {
+		tree, err := git(ctx, s.source, "write-tree")
+		if err != nil {
 			return err
 		}
 		if err := s.addToProxy(m, tree); err != nil {
 			return err
 		}
 	}
-	return s.bundleTags(ctx, tree)
+	return nil
 }
 
 // pinSiblings edits the go.mod and go.sum of m, so that it requires the released versions of the
@@ -158,28 +158,4 @@ func (s *stage) addToProxy(m module.Version, tree string) error {
 		fmt.Sprintf("%s %s/go.mod %s\n", m.Path, m.Version, modSum),
 	}}
 	return errors.Join(zipErr, modErr)
-}
-
-// bundleTags commits tree on top of the released commit, tags it for each module and writes tags.bundle.
-// The commit has a fixed author and its parent's date, so repeating a release yields the same hash.
-func (s *stage) bundleTags(ctx context.Context, tree string) error {
-	var env []string
-	for _, role := range []string{"GIT_AUTHOR", "GIT_COMMITTER"} {
-		env = append(env, role+"_NAME=Waybill release", role+"_EMAIL=release@waybill.invalid", role+"_DATE="+s.date)
-	}
-	tags := s.tags()
-	commit, err := output(ctx, s.source, env, "git", "commit-tree", "--no-gpg-sign", "-p", "HEAD", "-m", "release: "+tags[len(tags)-1], tree)
-	if err != nil {
-		return err
-	}
-	for _, tag := range tags {
-		if _, err := git(ctx, s.source, "update-ref", "refs/tags/"+tag, commit); err != nil {
-			return err
-		}
-	}
-	if _, err := git(ctx, s.source, "bundle", "create", filepath.Join(s.dist, "tags.bundle"), "--tags", "^HEAD"); err != nil {
-		return err
-	}
-	_, err = git(ctx, s.source, "reset", "--quiet", commit)
-	return err
 }

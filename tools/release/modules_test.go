@@ -3,20 +3,15 @@
 package main
 
 import (
-	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/tools/toolcache"
+	"github.com/waybill-mq/waybill/tools/release/releasetest"
 )
-
-// testVersion starts every version that the tests put into the user's module cache.
-const testVersion = "0.0.0-test"
 
 // programs maps the name of each released program to its package, without modulePrefix.
 var programs = map[string]string{
@@ -64,10 +59,9 @@ func TestModules_ServiceAloneNeedsNoOtherRelease(t *testing.T) {
 // The go command computes a module's checksum from its tag. It must match the prepared go.sum files.
 func TestTags_ResolveToPreparedModules(t *testing.T) {
 	t.Parallel()
-	checkout, origin := newCheckout(t), t.TempDir()
+	checkout, origin := releasetest.NewCheckout(t, root), t.TempDir()
 	before := repositoryState(t, checkout)
-	s, err := prepare(t, checkout, "0.1.0", "")
-	must(t, err)
+	s := prepare(t, checkout, "0.1.0", "")
 	if got := repositoryState(t, checkout); got != before {
 		t.Errorf("the release changed the repository: got\n%s\nwant\n%s", got, before)
 	}
@@ -107,9 +101,9 @@ func TestRelease_RefusesUnreleasableCheckout(t *testing.T) {
 		writeFile(t, filepath.Join(dir, "services", "router", "go.mod"), "")
 		writeFile(t, filepath.Join(dir, "pkg", "go.mod"), "module "+modulePrefix+"pkg\n"+c.goMod+"\n")
 		if c.isCommitted {
-			commitAll(t, dir)
+			releasetest.CommitAll(t, dir)
 		}
-		if err := release(t.Context(), dir, "0.1.0", "", io.Discard); err == nil || !strings.Contains(err.Error(), c.want) {
+		if err := release(t.Context(), dir, "0.1.0", "", true, io.Discard); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want an error containing %q", c.name, err, c.want)
 		}
 		if _, err := os.Stat(filepath.Join(dir, "dist", "previous")); err != nil {
@@ -136,63 +130,11 @@ func checkTidy(t *testing.T, s *stage, env []string) {
 
 // serveModules prepares the working tree's modules, and returns the environment in which the go command
 // downloads them from a file proxy.
-//
-// The go command must use the user's module cache, because the build cache identifies a compiled
-// dependency by its directory. The test therefore removes its versions from that cache when it ends.
 func serveModules(t *testing.T, service string) (*stage, []string) {
 	t.Helper()
-	checkout := newCheckout(t)
-	// The go command assumes that a version never changes, so each tree needs its own version.
-	s, err := prepare(t, checkout, testVersion+".g"+runGit(t, checkout, "rev-parse", "--short=12", "HEAD^{tree}"), service)
-	must(t, err)
+	checkout := releasetest.NewCheckout(t, root)
+	s := prepare(t, checkout, releasetest.Version(t, checkout), service)
 	env, err := s.goEnv(t.Context())
 	must(t, err)
-
-	locks, err := toolcache.Install("release-locks", nil, func(dir string) error { return os.Mkdir(dir, 0o755) })
-	must(t, err)
-	lock, err := toolcache.Lock(filepath.Join(locks, "modcache"))
-	must(t, err)
-	modCache := run(t, ".", nil, "go", "env", "GOMODCACHE")
-	purge := func() error {
-		owner := filepath.Join(modulePrefix, "..")
-		return errors.Join(removeTestVersions(filepath.Join(modCache, owner)), removeTestVersions(filepath.Join(modCache, "cache", "download", owner)))
-	}
-	t.Cleanup(func() { must(t, errors.Join(purge(), lock.Close())) })
-	must(t, purge()) // an earlier run may have been killed
-	// Waybill compiles faster without optimization and debug information. The dependencies keep their default
-	// flags, so they come from the build cache.
-	return s, append(env, "GOSUMDB=off", "GOFLAGS=-buildvcs=false -modcacherw '-gcflags="+modulePrefix+"...=-N -l -dwarf=false'")
-}
-
-// removeTestVersions removes every trace of testVersion from a directory of the module cache.
-func removeTestVersions(dir string) error {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	for _, entry := range entries {
-		name := filepath.Join(dir, entry.Name())
-		switch {
-		case strings.Contains(entry.Name(), "v"+testVersion):
-			err = errors.Join(err, os.RemoveAll(name))
-		case entry.Name() == "list":
-			err = errors.Join(err, removeTestLines(name))
-		case entry.IsDir() && strings.LastIndex(entry.Name(), "@") <= 0: // not the files of another version
-			err = errors.Join(err, removeTestVersions(name))
-		}
-	}
-	_ = os.Remove(dir) // succeeds only if the directory is empty
-	return err
-}
-
-func removeTestLines(name string) error {
-	text, err := os.ReadFile(name)
-	if err != nil {
-		return err
-	}
-	lines := slices.DeleteFunc(slices.Collect(strings.Lines(string(text))), func(line string) bool { return strings.Contains(line, testVersion) })
-	if len(lines) == 0 {
-		return os.Remove(name)
-	}
-	return os.WriteFile(name, []byte(strings.Join(lines, "")), 0o644)
+	return s, append(env, releasetest.UseModuleCache(t)...)
 }

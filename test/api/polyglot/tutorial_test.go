@@ -43,20 +43,26 @@ func followPages(t *testing.T, pages map[string][]byte) {
 	for name, page := range pages {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			steps := stepsOf(string(page))
-			if len(steps) < 5 {
-				t.Fatalf("got %d commands, want at least 5", len(steps))
-			}
-			sh := startTerminal(t)
-			for _, step := range steps {
-				if output := sh.run(step); strings.HasPrefix(step.Command, "waybill up") {
-					sh.run(doctest.Step{Command: "export WAYBILL_NATS=" + regexp.MustCompile(`nats://[\d.:]+`).FindString(output)})
-				}
-			}
-			sh.run(doctest.Step{Command: "wait"}) // the page has stopped every process
+			startTerminal(t).follow(stepsOf(string(page)))
 		})
 	}
 }
+
+// follow runs the steps of a tutorial.
+func (sh *terminal) follow(steps []doctest.Step) {
+	sh.t.Helper()
+	if len(steps) < 5 {
+		sh.t.Fatalf("got %d commands, want at least 5", len(steps))
+	}
+	for _, step := range steps {
+		if output := sh.run(step); startsMesh(step) {
+			sh.run(doctest.Step{Command: "export WAYBILL_NATS=" + regexp.MustCompile(`nats://[\d.:]+`).FindString(output)})
+		}
+	}
+	sh.run(doctest.Step{Command: "wait"}) // the page has stopped every process
+}
+
+func startsMesh(step doctest.Step) bool { return strings.HasPrefix(step.Command, "waybill up") }
 
 // stepsOf returns the commands of a page, including one that saves each of its files.
 func stepsOf(page string) (steps []doctest.Step) {
@@ -75,13 +81,14 @@ func stepsOf(page string) (steps []doctest.Step) {
 	return slices.DeleteFunc(steps, func(s doctest.Step) bool { return s.Command == "make build" })
 }
 
-// terminal is a shell in a stand-in for a built clone.
+// terminal is a shell into which a test types commands.
 type terminal struct {
 	t     *testing.T
 	shell *harness.Process
 	input io.Writer
 }
 
+// startTerminal returns a terminal in a stand-in for a built clone.
 func startTerminal(t *testing.T) *terminal {
 	t.Helper()
 	root := repo.Root()
@@ -95,7 +102,12 @@ func startTerminal(t *testing.T) *terminal {
 			t.Fatal(err)
 		}
 	}
-	cmd := clone.shell("exec bash", append(pythonUserEnv(t), "WAYBILL_LISTEN=127.0.0.1:0", "WAYBILL_HTTP=127.0.0.1:0")...)
+	return clone.openTerminal(t)
+}
+
+func (p *nodeProject) openTerminal(t *testing.T) *terminal {
+	t.Helper()
+	cmd := p.shell("exec bash", append(pythonUserEnv(t), "WAYBILL_LISTEN=127.0.0.1:0", "WAYBILL_HTTP=127.0.0.1:0")...)
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
