@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -80,7 +81,8 @@ func (p *page) applications() {
 		{"The routes `billing.*`", "Nothing, not even emit a follow-up or name a final stage"},
 		{"Each execution whose first route is `billing.*`", "Nothing"},
 	}, "`billing` owns", "Another restricted user can")
-	p.text("A named queue or consumer group without a dot, and the namespace `default`, belong to no application. All users that are permitted them share them.")
+	p.text("A named queue or consumer group without a dot, and the namespace `default`, belong to no application. " +
+		"For example, all workers with `--queue mails` can take each other's jobs from that queue.")
 	p.heading(3, "Execution ids")
 	p.text("Ids are shared by the whole mesh, so start each with the application's name, as in `billing-order-7`. These unused ids are reserved:")
 	p.table([][]string{
@@ -96,13 +98,13 @@ func (p *page) applications() {
 	p.heading(3, "Namespaces of no application")
 	p.text("A worker with `--namespace mail` can serve the functions of `mail`, unless it has an `--application` or a `--queue` that starts with `mail.`. " +
 		"With `--namespace '*'`, it can call every namespace, but serve only `default`.")
-	p.text("`waybill user add` and the users file keep such a worker from serving an application. " +
-		"They refuse it with `CONFLICT` if a user has `--application mail`, and they refuse that user if the worker exists.")
+	p.text("Such a worker cannot exist together with a user that has `--application mail`, because it could serve that application. " +
+		"`waybill user add` and the users file refuse the second of the two with `CONFLICT`.")
 }
 
 func (p *page) requestSubjects(t *testing.T) {
 	t.Helper()
-	var rows [][]string
+	subjects, own := map[string][]string{}, []string{}
 	for _, rule := range access.Rules() {
 		subject := strings.TrimPrefix(rule.Subject, clientwire.Prefix)
 		roles := leastRoles(func(role wire.Role) bool { return rule.Check(&wire.User{Role: role}) == nil })
@@ -110,17 +112,18 @@ func (p *page) requestSubjects(t *testing.T) {
 			requireInAliases(t, "| "+quote(subject[strings.LastIndex(subject, ".")+1:])+" | "+roles+" |")
 			continue
 		}
+		subjects[roles] = append(subjects[roles], quote(subject))
 		if rule.PerApplication {
-			roles += "; *Own*"
+			own = append(own, quote(subject))
 		}
-		action := ""
-		if rule.Action != "" {
-			action = quote(rule.Action)
-		}
-		rows = append(rows, []string{quote(subject), roles, action})
 	}
+	var rows [][]string
+	for _, roles := range slices.Sorted(maps.Keys(subjects)) {
+		rows = append(rows, []string{roles, strings.Join(slices.Sorted(slices.Values(subjects[roles])), ", ")})
+	}
+	slices.Sort(own)
 	p.heading(2, "Operators of applications")
-	p.text("An operator with `--application` has the access of a worker with these applications, and the requests that are marked *Own* below. " +
+	p.text("An operator with `--application` has the access of a worker with these applications, and can manage what they own, as the table shows. " +
 		"Everything else is `FORBIDDEN`, including message histories, workers, webhooks, metrics and the audit log.")
 	p.table([][]string{
 		{"Executions", "Those of its applications"},
@@ -128,13 +131,14 @@ func (p *page) requestSubjects(t *testing.T) {
 		{"Pausing, resuming, purging, showing options, and ready, running or delayed messages", "One of its queues, which the request must name"},
 		{"Listing, showing, pausing, resuming and triggering schedules", "Those that its applications declare"},
 		{"Tasks", "Those that are limited to its applications. An application can have 8 active tasks"},
-	}, "Subject", "Scope")
+	}, "Operations", "Scope")
 	p.heading(2, "Requests to the mesh")
 	p.text("A user publishes these subjects with the prefix " + quote(clientwire.UserSubject(exampleUser, clientwire.Prefix)) +
-		", where `USER` is its name. The last column gives the action in the [audit log](audit-log.md). " +
+		", where `USER` is its name. " +
 		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol, and " +
 		"`waybill user permissions NAME` prints the subjects of any user. [Compatibility functions](aliases.md#built-in-functions) have their own tables.")
-	p.table(rows, "Subject", "Least role", "Audit action")
+	p.table(rows, "Least role", "Subjects")
+	p.text("An application's operator can use the subjects of a worker, and also these: " + strings.Join(own, ", ") + ".")
 }
 
 // otherSubjects adds the permissions that no rule grants. The role admin has all of them.

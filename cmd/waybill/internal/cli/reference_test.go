@@ -26,19 +26,16 @@ const regenerate = "go test ./cmd/waybill/internal/cli -run TestReference -updat
 func TestReference_CLIIsCurrent(t *testing.T) {
 	root := mustParser(t).Model.Node
 	p := newPage("CLI reference")
-	p.text("This page lists every command of `waybill`. `waybill help COMMAND` prints the same text. " +
-		"[Shared flags](#shared-flags) are listed once, at the end.")
-	var index [][]string
-	for _, c := range root.Children {
-		index = append(index, []string{strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name), escape(c.Help)})
-	}
-	p.table(index, "Group", "Command", "Description")
-	p.heading(2, "Global flags")
-	p.flags(root)
+	p.text("This page lists every command of `waybill` with its purpose and the names of its flags. " +
+		"`waybill help COMMAND` also describes each argument and flag, with its default, and gives examples.")
+	p.index(root)
 	p.heading(2, "Connection, queue names and exit codes")
+	p.text("Every command accepts these flags, most of which are [connection options](connection.md): " +
+		strings.Join(flagNames(root.Flags), ", ") + ".")
 	p.code("text", strings.TrimSpace(helpFooter))
 	for _, c := range root.Children {
-		p.command(2, c)
+		p.heading(2, "waybill "+c.Name)
+		p.command(c)
 	}
 	p.heading(2, "Shared flags")
 	for _, set := range flagSets {
@@ -46,26 +43,31 @@ func TestReference_CLIIsCurrent(t *testing.T) {
 			t.Errorf("got no command with the %s, want one", set.title)
 		}
 		p.heading(3, set.title)
-		p.flagTable(p.shared[set.title])
+		if set.seeAlso == "" {
+			p.flagTable(p.shared[set.title])
+		} else {
+			p.text(strings.Join(flagNames(p.shared[set.title]), ", ") + ". See " + set.seeAlso + ".")
+		}
 	}
 	p.compare(t, "cli.md")
 }
 
 // flagSet names a struct of flags that several commands embed.
 type flagSet struct {
-	title  string
-	fields reflect.Type
+	title   string
+	fields  reflect.Type
+	seeAlso string // links to the page that describes the flags, unless the CLI's page does
 }
 
 var flagSets = []flagSet{
-	{"Node flags", reflect.TypeFor[nodeFlags]()},
-	{"Delivery flags", reflect.TypeFor[deliveryFlags]()},
-	{"Handler flags", reflect.TypeFor[handlerFlags]()},
-	{"Queue option flags", optionFlagsType()},
-	{"Run flags", reflect.TypeFor[runFlags]()},
-	{"Selector flags", reflect.TypeFor[dlqSelector]()},
-	{"Restriction flags", reflect.TypeFor[restrictionFlags]()},
-	{"Watch flags", reflect.TypeFor[watchFlags]()},
+	{title: "Node flags", fields: reflect.TypeFor[nodeFlags]()},
+	{title: "Delivery flags", fields: reflect.TypeFor[deliveryFlags]()},
+	{title: "Handler flags", fields: reflect.TypeFor[handlerFlags]()},
+	{title: "Queue option flags", fields: optionFlagsType(), seeAlso: "[Queue options](queue-options.md#options)"},
+	{title: "Run flags", fields: reflect.TypeFor[runFlags]()},
+	{title: "Selector flags", fields: reflect.TypeFor[dlqSelector]()},
+	{title: "Restriction flags", fields: reflect.TypeFor[restrictionFlags](), seeAlso: "[Restrictions](access.md#restrictions)"},
+	{title: "Watch flags", fields: reflect.TypeFor[watchFlags]()},
 }
 
 // find returns the members of the set among flags, or nil unless flags has all of them.
@@ -87,26 +89,37 @@ func (s flagSet) find(flags []*kong.Flag) (members []*kong.Flag) {
 func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	process := up.Keys(new(up.Options))
 	p := newPage("Configuration reference")
-	p.variables = envVars(process)
 	p.text("A configuration file is a YAML mapping, or a list with exactly one mapping. A dot in a key below means nesting. " +
 		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema. " +
 		"[Aliases and ignored keys](aliases.md#configuration) are listed separately.")
+	p.text("A key's environment variable is `WAYBILL_` and the key in uppercase, with `_` for each dot. " +
+		"For example, `WAYBILL_TLS_CERT_FILE` sets `tls.cert_file`. Commas separate the entries of a list. " +
+		"The keys under `queue_configs`, `brokers` and `routes` have no variables.")
 	p.heading(2, "Process keys")
 	p.text("`waybill up` reads these keys at every start, from the `--config` file, the environment and its flags, " +
-		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file. " +
-		"In the environment, commas separate the entries of a list.")
+		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file.")
 	p.keys("", process)
 	p.heading(2, "Mesh keys")
 	p.text("These keys are stored in the mesh. The `--config` file sets them only if the mesh has no configuration yet; " +
 		"change them later with `waybill config apply`. Environment variables are applied at every start.")
 	keys := config.Keys()
 	p.keys("", keys)
+	p.text("Each entry of `queue_configs` takes the [options](queue-options.md#options) of a named queue. " +
+		"[Two of them](aliases.md#named-queues) have other names there: " +
+		"`group_field` is `message_group_field`, and `queue_concurrency` is `concurrency`.")
 	p.heading(2, "Adapter keys")
-	p.text("These keys go under `adapter.config` or `brokers.NAME.config`. Environment variables set only `adapter.config`.")
+	p.text("These keys go under `adapter.config` or `brokers.NAME.config`. Environment variables set only `adapter.config`, " +
+		"as in `WAYBILL_ADAPTER_CONFIG_AMQP_URL`.")
 	adapter := keys[slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == "adapter" })]
 	p.adapters(adapter.Choices)
 	for _, name := range slices.Concat(p.ignored, slices.Collect(maps.Keys(adapter.Aliases))) {
 		requireInAliases(t, quote(name))
+	}
+	supported := envVars(process)
+	for _, name := range p.variables {
+		if !slices.Contains(supported, name) {
+			t.Errorf("got no variable %s, want one, because the page's rule promises it", name)
+		}
 	}
 	p.compare(t, "configuration.md")
 }
@@ -123,14 +136,13 @@ func requireInAliases(t *testing.T, text string) {
 // page builds a Markdown page.
 type page struct {
 	blocks    []string
-	variables []string                // the supported environment variables
+	variables []string                // the environment variables of the listed keys, by the rule that the page states
 	shared    map[string][]*kong.Flag // the members of each flag set that a command has used, by title
 	ignored   []string                // the omitted configuration keys, which have no effect
-	described map[string]string       // the first command with each help text of an argument
 }
 
 func newPage(title string) *page {
-	p := &page{shared: map[string][]*kong.Flag{}, described: map[string]string{}}
+	p := &page{shared: map[string][]*kong.Flag{}}
 	p.heading(1, title)
 	p.blocks = append(p.blocks, "<!-- Generated; do not edit. Run: "+regenerate+" -->")
 	return p
@@ -200,65 +212,69 @@ var guidePath = regexp.MustCompile(`docs/(how-to/[a-z-]+\.md)`)
 
 func quote(value any) string { return fmt.Sprintf("`%v`", value) }
 
-// command adds a section for a command and one for each of its subcommands.
-func (p *page) command(level int, c *kong.Node) {
-	path := pathOf(c)
-	p.heading(level, "waybill "+path)
-	p.text(guidePath.ReplaceAllString(escape(c.Help+" "+details[path]), "[$0](../$1)"))
-	if c.Leaf() {
-		p.code("text", "waybill "+c.Summary())
+// index adds a table of links to the top-level commands, with a row for each group.
+func (p *page) index(root *kong.Node) {
+	var rows [][]string
+	for _, c := range root.Children {
+		group, link := strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name)
+		if last := len(rows) - 1; last >= 0 && rows[last][0] == group {
+			rows[last][1] += ", " + link
+		} else {
+			rows = append(rows, []string{group, link})
+		}
 	}
-	var arguments [][]string
-	for _, a := range c.Positional {
-		arguments = append(arguments, []string{quote(a.ShortSummary()), p.describeOnce(path, a.Help)})
-	}
-	p.table(arguments, "Argument", "Description")
-	p.flags(c)
-	if text := examples[path]; text != "" && text != "waybill "+path {
-		p.text("Examples:")
-		p.code("sh", text)
+	p.table(rows, "Purpose", "Commands")
+}
+
+// command adds a paragraph for a command and one for each of its subcommands. It omits a command that only groups others.
+func (p *page) command(c *kong.Node) {
+	path, flags := pathOf(c), p.flags(c)
+	if c.Leaf() || flags != "" || details[path] != "" {
+		usage := path
+		for _, a := range c.Positional {
+			usage += " " + a.ShortSummary()
+		}
+		help := guidePath.ReplaceAllString(escape(c.Help+" "+details[path]), "[$0](../$1)")
+		p.text(fmt.Sprintf("**`%s`**: %s %s", usage, help, flags))
 	}
 	for _, child := range c.Children {
-		p.command(level+1, child)
+		p.command(child)
 	}
 }
 
-// describeOnce returns the help of a command's argument. If it is long and an earlier command had it, it returns a link.
-func (p *page) describeOnce(path, help string) string {
-	const longHelp = 100 // bytes
-	if first, ok := p.described[help]; ok && len(help) > longHelp {
-		return fmt.Sprintf("As for [%#q](#waybill-%s).", first, strings.ReplaceAll(first, " ", "-"))
+// flags returns a sentence that names a command's own flags and links to its shared ones. It is empty without flags.
+func (p *page) flags(c *kong.Node) string {
+	if len(c.Flags) == 0 {
+		return ""
 	}
-	p.described[help] = path
-	return escape(help)
-}
-
-// flags adds a table of a command's own flags, and links to its shared ones.
-func (p *page) flags(c *kong.Node) {
 	own := slices.Clone(c.Flags)
 	var links []string
 	for _, set := range flagSets {
 		if members := set.find(own); members != nil {
 			p.shared[set.title] = members
 			own = slices.DeleteFunc(own, func(f *kong.Flag) bool { return slices.Contains(members, f) })
-			title := strings.ToLower(set.title)
-			links = append(links, fmt.Sprintf("[%s](#%s)", title, strings.ReplaceAll(title, " ", "-")))
+			name := strings.ToLower(set.title)
+			links = append(links, fmt.Sprintf("[%s](#%s)", name, strings.ReplaceAll(name, " ", "-")))
 		}
 	}
-	p.flagTable(own)
-	if links != nil {
-		p.blocks = append(p.blocks, "Takes the "+strings.Join(links, " and the ")+".")
+	return "Flags: " + strings.Join(append(flagNames(own), links...), ", ") + "."
+}
+
+func flagNames(flags []*kong.Flag) (names []string) {
+	for _, f := range flags {
+		name := quote("--" + f.Name)
+		if f.Required {
+			name += " (required)"
+		}
+		names = append(names, name)
 	}
+	return names
 }
 
 func (p *page) flagTable(flags []*kong.Flag) {
 	var rows [][]string
 	for _, f := range flags {
-		name := f.String()
-		if f.Tag.Negatable != "" {
-			name += ", --no-" + f.Name
-		}
-		rows = append(rows, []string{quote(name), escape(kong.DefaultHelpValueFormatter(f.Value))})
+		rows = append(rows, []string{quote(f.String()), escape(kong.DefaultHelpValueFormatter(f.Value))})
 	}
 	p.table(rows, "Flag", "Description")
 }
@@ -296,27 +312,33 @@ func (p *page) adapters(choices map[string][]config.Key) {
 	p.keys("adapter.config.", common)
 }
 
+// inCollection matches the path of a key that has no environment variable.
+var inCollection = regexp.MustCompile(`^(brokers|routes)\b`)
+
 // keys adds a table of configuration keys. parent is the path above them, which the table omits.
 func (p *page) keys(parent string, keys []config.Key) {
 	var rows [][]string
 	var add func(prefix string, keys []config.Key)
 	add = func(prefix string, keys []config.Key) {
 		for i := range keys {
-			k, variable := &keys[i], ""
+			k := &keys[i]
 			if strings.HasPrefix(k.Doc, "Accepted for compatibility and ignored") {
 				p.ignored = append(p.ignored, k.Name)
 				continue
 			}
-			if name := config.EnvVar(parent + prefix + k.Name); slices.Contains(p.variables, name) {
-				variable = quote(name)
+			if strings.HasPrefix(prefix, "queue_configs.") {
+				continue // queue-options.md describes these keys
 			}
-			rows = append(rows, []string{quote(prefix + k.Name), keyValues(k), keyDefault(k), variable, escape(k.Doc)})
+			if nestedKeys(k) == nil && k.Kind != config.Section && !inCollection.MatchString(prefix) {
+				p.variables = append(p.variables, config.EnvVar(parent+prefix+k.Name))
+			}
+			rows = append(rows, []string{quote(prefix + k.Name), keyValues(k), keyDefault(k), escape(k.Doc)})
 			entry := map[config.Kind]string{config.Named: ".NAME", config.List: "[]"}[k.Kind]
 			add(prefix+k.Name+entry+".", nestedKeys(k))
 		}
 	}
 	add("", keys)
-	p.table(rows, "Key", "Values", "Default", "Environment variable", "Description")
+	p.table(rows, "Key", "Values", "Default", "Description")
 }
 
 // nestedKeys returns the keys under k, including the name and config of an adapter.
