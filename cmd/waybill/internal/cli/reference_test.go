@@ -33,6 +33,9 @@ func TestReference_CLIIsCurrent(t *testing.T) {
 	p.text("Every command accepts these flags, most of which are [connection options](connection.md): " +
 		strings.Join(flagNames(root.Flags), ", ") + ".")
 	p.code("text", strings.TrimSpace(helpFooter))
+	p.text("A command that selects several queues also takes an execution's id or a topic. " +
+		"If a bare name such as `orders` matches more than one of an execution, a named queue and a topic, " +
+		"a command that changes messages requires the explicit form, such as `/jobs/orders`.")
 	for _, c := range root.Children {
 		p.heading(2, "waybill "+c.Name)
 		p.command(c)
