@@ -41,6 +41,7 @@ list-soak:
 
 soak-sim:
 	$(SOAKTEST) ./internal/storage/ledger -run '^TestSimulation$$'
+	$(SOAKTEST) ./internal/nats/node -run ^TestSimulation -runs 100
 	@$(SEED_ENV) $(MAKE) sim-search SEARCH=$(SOAK_SEARCH)
 
 soak-builtin:

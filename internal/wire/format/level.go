@@ -9,10 +9,6 @@ const (
 	Oldest Level = 6
 )
 
-// olderDataRemedy ends the error for data below the level Oldest.
-const olderDataRemedy = "there is no upgrade path, so drain the mesh with Waybill 0.3.0 (commit e5b608dd), whose upgrade guide covers data below level 4, " +
-	"and then start this version with new data (see docs/how-to/upgrade.md#replace-a-mesh-of-an-older-format)"
-
 // The features of level 7.
 const (
 	SignalQueues        Feature = "signal-queues"
