@@ -43,12 +43,22 @@ func Rules() []Rule { return slices.Clone(rules) }
 // RuleFor returns the rule for a subject in its plain form. The subject may contain wildcards, if
 // the rule covers all that they match.
 func RuleFor(subject string) (Rule, bool) {
-	i := slices.IndexFunc(rules, func(r Rule) bool { return matches(r.Subject, subject) })
-	if i < 0 {
-		return Rule{}, false
+	for i, prefix := range literalPrefixes {
+		if strings.HasPrefix(subject, prefix) && matches(rules[i].Subject, subject) {
+			return rules[i], true
+		}
 	}
-	return rules[i], true
+	return Rule{}, false
 }
+
+// literalPrefixes holds the subject of each rule up to its first wildcard. Comparing it is much faster than matches, and
+// each shard looks up all of its endpoints when it opens.
+var literalPrefixes = func() (prefixes []string) {
+	for _, r := range rules {
+		prefixes = append(prefixes, r.Subject[:strings.IndexAny(r.Subject+">", "*>")])
+	}
+	return prefixes
+}()
 
 const (
 	producer = wire.RoleProducer
