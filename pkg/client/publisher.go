@@ -451,6 +451,9 @@ func (p *Publisher) lookup(id string) (*call, uint64) {
 
 // pendingCalls iterates over the pending calls.
 func (p *Publisher) pendingCalls(yield func(*call) bool) {
+	if len(p.freeSlots) == len(p.calls) {
+		return // so that an idle publisher does not read every slot at each sweep
+	}
 	for i := range p.calls {
 		if c := p.calls[i].Load(); c != nil && !yield(c) {
 			return
@@ -538,9 +541,6 @@ func (p *Publisher) fail(before time.Time, err error) {
 
 // deny completes the calls to a subject that NATS denied with err.
 func (p *Publisher) deny(subject string, err error) {
-	if len(p.freeSlots) == len(p.calls) {
-		return
-	}
 	for c := range p.pendingCalls {
 		if c.subject == subject && c.claimed.CompareAndSwap(false, true) {
 			c.denied = true
