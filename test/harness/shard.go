@@ -7,8 +7,9 @@ import (
 )
 
 // RouterShards is the number of router shards of a new mesh, unless the test passes --shards or sets DefaultShards. It is
-// larger than the default of `waybill up`, so that tests cover operations that span shards.
-const RouterShards = 16
+// larger than the default of `waybill up`, so that tests cover operations that span shards. Opening them takes much of the
+// time of a short test, so it is 4 in `make test` and 16 with the build tag "integration".
+const RouterShards = routerShards
 
 // DefaultShards is an environment entry that restores the default number of router shards.
 const DefaultShards = "WAYBILL_SHARDS=0"

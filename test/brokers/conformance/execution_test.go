@@ -27,8 +27,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// shardCounts has the default number of shards of each service.
-var shardCounts = map[string]int{"router": 16, "retry": 4, "dlq": 4}
+// shardCounts has the number of shards of each service.
+var shardCounts = map[string]int{"router": harness.RouterShards, "retry": 4, "dlq": 4}
 
 // A cancelled execution leaves only its summary. The registry has no record of it, and the ledgers have no messages
 // and no queues except the one that sums the counters of deleted queues.

@@ -174,7 +174,7 @@ func (m *Mesh) newInstance(name, instance string) (service, error) {
 	case "dlq":
 		return dlq.New(dlq.Options{Mesh: connect, Instance: instance, Logger: m.log})
 	default:
-		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, DrainTimeout: time.Second})
+		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, Shards: harness.RouterShards, DrainTimeout: time.Second})
 	}
 }
 

@@ -116,7 +116,7 @@ func (l *load) fault(inject func()) {
 	l.progress(100)
 }
 
-// executionOf returns the execution of a queue. Each is in another shard.
+// executionOf returns the execution of a queue. The queues are spread over as many shards as possible.
 func (l *load) executionOf(queue int) string {
 	const stride = 5 // reaches low and high router shards, and all retry and DLQ shards
 	return harness.ExecutionInShard(l.execution+"-load", stride*queue)
