@@ -10,6 +10,7 @@ import (
 )
 
 func TestHoldings_PurgeDropsDeadLettersAndNotifiesRouter(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	m.HandOver(newTestDeadLetters(30, 3)...)
 	hints, err := m.Conn.SubscribeSync(wire.SubjectRouterShard + "*." + wire.VerbEmptied)

@@ -156,6 +156,7 @@ func TestShow_ReturnsFullMessage(t *testing.T) {
 }
 
 func TestList_PaginatesInOrder(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	const n = 120
 	m.HandOver(newTestDeadLetters(n, 7)...)
@@ -193,6 +194,7 @@ func TestList_PaginatesInOrder(t *testing.T) {
 }
 
 func TestList_LargeOffsets(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	const n = 3000
 	m.HandOver(newTestDeadLetters(n, 16)...)
@@ -211,6 +213,7 @@ func TestList_LargeOffsets(t *testing.T) {
 }
 
 func TestList_LimitsPageSize(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	messages := newTestDeadLetters(300, 5)
 	for i := range messages {
@@ -230,6 +233,7 @@ func TestList_LimitsPageSize(t *testing.T) {
 }
 
 func TestRedrive_ResetsAttempts(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	one := newTestDeadLetter(queueOf(1), 0)
 	one.Message.Body, one.Meta.Generation, one.Meta.WorkerLost, one.Meta.Incomplete = []byte{}, 4, 5, 6
@@ -268,6 +272,7 @@ func TestRedrive_ResetsAttempts(t *testing.T) {
 }
 
 func TestDiscard_DeletesDeadLetters(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	one := newTestDeadLetter(queueOf(1), 0)
 	m.HandOver(one, newTestDeadLetter(queueOf(1), 1), newTestDeadLetter(queueOf(2), 2), newTestDeadLetter(queueOf(3), 3))
@@ -299,6 +304,7 @@ func TestDiscard_DeletesDeadLetters(t *testing.T) {
 // A message that failed in several queues has one dead letter per queue, possibly on different
 // shards.
 func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	msg := shardhosttest.Message([]byte("one body"), nil)
 	for i := range 6 {
@@ -332,6 +338,7 @@ func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
 }
 
 func TestRequests_RejectInvalidArguments(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	m.HandOver(newTestDeadLetter(queueOf(1), 0))
 	for _, q := range []wire.DLQOpRequest{{}, {Queue: queueOf(1), All: true}, {MessageID: "x", Queue: "y", Topic: "z"}} {
@@ -360,6 +367,7 @@ func TestRequests_RejectInvalidArguments(t *testing.T) {
 
 // Two redrives and a discard of the same dead letters run concurrently.
 func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	const n = 2000
 	m.HandOver(newTestDeadLetters(n, 9)...)
@@ -396,6 +404,7 @@ func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
 // A redrive applies only to the dead letters that existed when it began, even if they fail again
 // while it runs. Each redrive increments Generation, the message's redrive count.
 func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
+	t.Parallel()
 	m := startMesh(t)
 	const n, rounds = 12, 3
 	m.HandOver(newTestDeadLetters(n, 4)...)
@@ -426,6 +435,7 @@ func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
 }
 
 func TestDeadLetters_SurviveRestart(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	s := start(t, m, "one")
@@ -447,6 +457,7 @@ func TestDeadLetters_SurviveRestart(t *testing.T) {
 }
 
 func TestService_AnyInstanceServesAllShards(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	first := start(t, m, "one")
@@ -474,6 +485,7 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 
 // A second instance with the same name takes the shards from the first, which simulates a crash.
 func TestRedrive_SurvivesFailover(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")

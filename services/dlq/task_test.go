@@ -23,6 +23,7 @@ func awaitTask(t *testing.T, m *shardhosttest.Mesh, id string, is func(wire.Task
 func isCompleted(t wire.Task) bool { return t.State == wire.TaskCompleted }
 
 func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
+	t.Parallel()
 	const n = 600
 	in := startIncident(t, n)
 	var tasks []wire.Task
@@ -45,6 +46,7 @@ func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
 // The later dead letters have older failure times, as with a slow clock. Some reach
 // shards that the task has not visited yet, or that were empty at its start.
 func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	first := start(t, m, "one")

@@ -168,6 +168,7 @@ func (in *incident) checkSelectors(exists func(i int) bool) {
 }
 
 func TestTriage_MatchesSelectorsAfterRemovalAndRestart(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 700)
 	in.checkSelectors(func(int) bool { return true })
 
@@ -184,6 +185,7 @@ func TestTriage_MatchesSelectorsAfterRemovalAndRestart(t *testing.T) {
 }
 
 func TestSearch_ContinuesWhileDeadLettersChange(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 200)
 	pages := 0
 	found := in.search(wire.DLQSearchRequest{Limit: 30}, func(page []protocol.DeadLetter) {
@@ -202,6 +204,7 @@ func TestSearch_ContinuesWhileDeadLettersChange(t *testing.T) {
 
 // The subscribers of a topic can fail on the same message at the same time.
 func TestSearch_PagesBetweenEqualFailures(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 0)
 	first := newTestDeadLetter("orders::@a", time.Second)
 	second := first
@@ -213,6 +216,7 @@ func TestSearch_PagesBetweenEqualFailures(t *testing.T) {
 }
 
 func TestSearch_ReturnsExactBytesInBoundedPages(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 0)
 	var letters []shardhosttest.TestMessage
 	for i, size := range []int{1 << 20, 0, 400 << 10, 400 << 10} {
@@ -241,6 +245,7 @@ func TestSearch_ReturnsExactBytesInBoundedPages(t *testing.T) {
 }
 
 func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 0)
 	const unique = 1100 // more than one step of a scan
 	letters := newTestDeadLetters(unique+3, 1)
@@ -257,6 +262,7 @@ func TestCauses_ReportsFrequentCauseAmongUniqueErrors(t *testing.T) {
 }
 
 func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 350)
 	q := wire.DLQApplyRequest{Action: triage.Redrive, Selector: wire.DLQSelector{Cause: causeOf(incidentErrors[0])}, Limit: 16}
 	var total atomic.Int64
@@ -272,6 +278,7 @@ func TestApply_RedrivesEachDeadLetterOnce(t *testing.T) {
 }
 
 func TestApply_IgnoresLaterArrivals(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 0)
 	in.HandOver(newTestDeadLetter(queueOf(1), time.Second), newTestDeadLetter(queueOf(1), time.Hour))
 	q := wire.DLQApplyRequest{Action: triage.Discard, Limit: 1}
@@ -287,6 +294,7 @@ func TestApply_IgnoresLaterArrivals(t *testing.T) {
 }
 
 func TestSearch_RejectsInvalidRequests(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 0)
 	for _, test := range []struct {
 		q    wire.DLQSearchRequest
@@ -306,6 +314,7 @@ func TestSearch_RejectsInvalidRequests(t *testing.T) {
 }
 
 func TestDiscard_SkipsUnavailableBrokerUnlessInTask(t *testing.T) {
+	t.Parallel()
 	in := startIncident(t, 5)
 	for i, reply := range []wire.DLQApplyReply{{UnavailableBrokers: []string{"east is down"}}, {Count: 2}, {}, {Count: 3}} {
 		meshtest.Reply(t, in.Conn, wire.SubjectRouterShard+shardmap.Name("router", i)+"."+shardhost.VerbDLQApply, reply)

@@ -15,6 +15,7 @@ import (
 )
 
 func TestPublicAddress_RequiresAuthAndTLSOrInsecure(t *testing.T) {
+	t.Parallel()
 	https := &tls.Config{MinVersion: tls.VersionTLS12}
 	for name, c := range map[string]struct {
 		o    gateway.Options
@@ -33,6 +34,7 @@ func TestPublicAddress_RequiresAuthAndTLSOrInsecure(t *testing.T) {
 }
 
 func TestMetrics_ServeAllowedHost(t *testing.T) {
+	t.Parallel()
 	g := mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: meshtest.Server(t).URL()}, AllowedHosts: []string{"waybill"}})
 	for _, c := range []struct {
 		host, path string
@@ -51,6 +53,7 @@ func TestMetrics_ServeAllowedHost(t *testing.T) {
 }
 
 func TestTLS_ServesOnlyHTTPS(t *testing.T) {
+	t.Parallel()
 	ca, err := certs.NewCA()
 	if err != nil {
 		t.Fatal(err)

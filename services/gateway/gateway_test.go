@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go"
-	"go.uber.org/goleak"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
@@ -26,7 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { meshtest.Main(m) }
 
 func mustStart(t *testing.T, s *natsserver.Server) *gateway.Service {
 	t.Helper()
@@ -117,6 +116,7 @@ func startFakeService(t *testing.T, server *natsserver.Server, service string) *
 }
 
 func TestReadyz_RequiresAllServices(t *testing.T) {
+	t.Parallel()
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
 	if status, body := get(t, g, "/healthz"); status != http.StatusOK || body != "ok\n" {
@@ -176,6 +176,7 @@ func TestReadyz_FailsWithoutNATS(t *testing.T) {
 }
 
 func TestMetrics_SumInstances(t *testing.T) {
+	t.Parallel()
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
 	one, two := startFakeService(t, server, "router"), startFakeService(t, server, "router")
@@ -219,6 +220,7 @@ func TestMetrics_SumInstances(t *testing.T) {
 }
 
 func TestHTTP_RejectsNonLoopbackHost(t *testing.T) {
+	t.Parallel()
 	g := mustStart(t, meshtest.Server(t))
 	_, port, err := net.SplitHostPort(g.Address())
 	if err != nil {
@@ -248,6 +250,7 @@ func TestHTTP_RejectsNonLoopbackHost(t *testing.T) {
 }
 
 func TestListen_RejectsInvalidAddresses(t *testing.T) {
+	t.Parallel()
 	server := meshtest.Server(t)
 	taken := mustStart(t, server)
 	for listen, code := range map[string]protocol.Code{
@@ -309,6 +312,7 @@ func TestStop_FinishesActiveRequests(t *testing.T) {
 }
 
 func TestAnnounceStop_FailsReadinessAndEndsConnectionAfterResponse(t *testing.T) {
+	t.Parallel()
 	g := mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: meshtest.Server(t).URL()}, NodeUnreadyReason: func() string { return "" }})
 	conn, err := net.Dial("tcp", g.Address())
 	if err != nil {
@@ -333,6 +337,7 @@ func TestAnnounceStop_FailsReadinessAndEndsConnectionAfterResponse(t *testing.T)
 }
 
 func TestIsolatedNode_RefusesWritesAndEndsConnections(t *testing.T) {
+	t.Parallel()
 	g := mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: meshtest.Server(t).URL()}, IsIsolated: func() bool { return true }})
 	if status, body := get(t, g, "/healthz"); status != http.StatusOK {
 		t.Errorf("GET: got %d %s, want 200", status, body)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestHoldings_CountPurgeAndForgetOneExecution(t *testing.T) {
+	t.Parallel()
 	const subject = wire.SubjectRetryShard + "retry-00." + wire.VerbHoldings
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
@@ -47,6 +48,7 @@ func TestHoldings_CountPurgeAndForgetOneExecution(t *testing.T) {
 }
 
 func TestHoldings_PurgeContinuesBeyondOneBatch(t *testing.T) {
+	t.Parallel()
 	const n = shardhost.StepSize + 1
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)

@@ -87,6 +87,7 @@ func newDelayedMessage(dest, queue string, after time.Duration) shardhosttest.Te
 func queueOf(i int) string { return fmt.Sprintf("/queue/e%d/route.a", i) }
 
 func TestDecide_RepliesInRequestOrder(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	start(t, m, "one")
 	at := time.Now().UnixNano()
@@ -112,6 +113,7 @@ func TestDecide_RepliesInRequestOrder(t *testing.T) {
 }
 
 func TestDelayedMessage_ReturnsUnchangedWhenDue(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	start(t, m, "one")
@@ -135,6 +137,7 @@ func TestDelayedMessage_ReturnsUnchangedWhenDue(t *testing.T) {
 }
 
 func TestDelayedMessages_NeverEarlyOrLost(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
@@ -167,6 +170,7 @@ func TestDelayedMessages_NeverEarlyOrLost(t *testing.T) {
 }
 
 func TestDelayedMessages_SurviveRestart(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	s := start(t, m, "one")
@@ -194,6 +198,7 @@ func TestDelayedMessages_SurviveRestart(t *testing.T) {
 }
 
 func TestFailover_AfterGracefulStop(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	first := start(t, m, "one")
@@ -216,6 +221,7 @@ func TestFailover_AfterGracefulStop(t *testing.T) {
 
 // A second instance with the same name takes the shards from the first, which simulates a crash.
 func TestFailover_AfterCrash(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	start(t, m, "one")
@@ -235,6 +241,7 @@ func TestFailover_AfterCrash(t *testing.T) {
 }
 
 func TestService_ReportsQueuesAndStats(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	s := start(t, m, "one")
 	ready := request[wire.Ready](t, m, wire.OpReady.Subject, protocol.Empty{})
@@ -304,6 +311,7 @@ func nextLoad(t *testing.T, loads *nats.Subscription) (load wire.Load) {
 }
 
 func TestService_StartAndStopInAnyOrder(t *testing.T) {
+	t.Parallel()
 	m := shardhosttest.Start(t)
 	m.StartRouter(1)
 	for i := range 6 {

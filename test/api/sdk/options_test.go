@@ -26,6 +26,7 @@ func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
 // that is marked FIFO, even though the worker did not set the FIFO option. Requeuing the message
 // would let another worker process the same message group at the same time.
 func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
+	t.Parallel()
 	s := startFakeMesh(t)
 	outcomes := s.outcomeMessages("shard")
 	started, release := make(chan struct{}, 1), make(chan struct{})

@@ -120,6 +120,7 @@ func TestPublish_SendsNothingIfContextIsDone(t *testing.T) {
 }
 
 func TestPublish_NoRouterErrorSuggestsCommand(t *testing.T) {
+	t.Parallel()
 	s := startFakeMesh(t)
 	c := s.connect()
 	s.disconnect()

@@ -96,6 +96,7 @@ func second[T any](_ T, err error) error { return err }
 // use. A new subscription fails. A subscription that was accepted earlier keeps retrying until the
 // registry accepts it again.
 func TestObserve_IDConflictFailsOrRetries(t *testing.T) {
+	t.Parallel()
 	s := startFakeMesh(t)
 	c := s.connect()
 	s.setTakenIDs("taken")

@@ -10,6 +10,7 @@ import (
 )
 
 func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
+	t.Parallel()
 	missing := map[string]bool{}
 	for _, command := range mustParser(t).Model.Leaves(true) {
 		missing[pathOf(command)] = true
