@@ -18,12 +18,12 @@ import (
 
 // Wherever a migration has left the messages of a blocked group, the other groups finish and the run then fails.
 func TestBlockedGroup_FailsRunAcrossMigrations(t *testing.T) {
-	for name, path := range map[string][]backend{
+	for name, path := range namedVariants(map[string][]backend{
 		"remote":         {remoteBroker},
 		"to remote":      {builtinBroker, remoteBroker},
 		"to builtin":     {remoteBroker, builtinBroker},
 		"there and back": {remoteBroker, builtinBroker, remoteBroker},
-	} {
+	}, "there and back") {
 		for _, backlog := range variants(600, 1) { // 600 is more than a prefetch window
 			t.Run(fmt.Sprintf("%s/backlog=%d", name, backlog), func(t *testing.T) {
 				withRemoteQueue(t, func(f *fixture) { checkBlockedRun(f, path, backlog) })

@@ -18,7 +18,7 @@ import (
 
 // TestConformance runs each conformance case on its own mesh.
 func TestConformance(t *testing.T) {
-	for _, b := range backends {
+	for _, b := range variants(remoteBroker, builtinBroker) { // `make test` runs every case on builtin
 		for name, run := range brokertest.Cases {
 			t.Run(string(b)+"/"+name, func(t *testing.T) {
 				simulate(t, testseed.Seed(t), b, func(w *world) { run(w.T, conformanceTarget(w, b)) })

@@ -126,7 +126,7 @@ func TestCompetingReports_DoNotExceedLimit(t *testing.T) {
 			f.wantTotals(totals{acknowledged: 2})
 		})
 	}
-	for name, limit := range limitsOfOne {
+	for name, limit := range namedVariants(limitsOfOne, "fifo") {
 		for _, state := range []string{"running", "completed", "emitted"} { // of the first delivery at the second failover
 			t.Run(name+"/"+state, func(t *testing.T) { check(t, limit, state) })
 		}

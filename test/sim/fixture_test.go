@@ -42,6 +42,22 @@ func variants[T any](all ...T) []T {
 	return all
 }
 
+// namedVariants is like variants for a table of names. The gate runs only those in inGate.
+func namedVariants[T any](all map[string]T, inGate ...string) map[string]T {
+	if !testing.Short() {
+		return all
+	}
+	selected := map[string]T{}
+	for _, name := range inGate {
+		variant, ok := all[name]
+		if !ok {
+			panic("no variant has the name " + name)
+		}
+		selected[name] = variant
+	}
+	return selected
+}
+
 func (f *fixture) publish() (id string) {
 	f.Helper()
 	return harness.Publish(f, f.producer, client.Queue("e", "r"), "x").MessageID

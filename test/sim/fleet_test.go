@@ -50,7 +50,7 @@ func (f *fixture) startFleet(size int, liveness time.Duration) *busyFleet {
 }
 
 func TestMassReconnect_RepeatsNoJob(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range namedVariants(map[string]struct {
 		size     int
 		liveness time.Duration // 0 is the default
 		disrupt  func(f *fixture, h *host)
@@ -60,7 +60,7 @@ func TestMassReconnect_RepeatsNoJob(t *testing.T) {
 		"few workers":   {6, 0, func(_ *fixture, h *host) { h.cut(8 * time.Second) }},
 		"slow logins":   {60, 30 * time.Second, func(f *fixture, h *host) { h.cut(upTo(f.random, 20*time.Second)) }},
 		"stalled proxy": {20, 40 * time.Second, func(_ *fixture, h *host) { h.stall(both, 30*time.Second) }},
-	} {
+	}, "one worker", "slow logins", "stalled proxy") {
 		t.Run(name, func(t *testing.T) {
 			withQueue(t, func(f *fixture) {
 				all := f.startFleet(c.size, c.liveness)

@@ -172,7 +172,7 @@ func TestFlow_RoutersTakeTurns(t *testing.T) {
 
 func TestFlow_KeepsWorkersBusy(t *testing.T) {
 	const workers, executions, window = 12, 12, 20 * time.Second
-	for _, concurrency := range []int{1, 4} {
+	for _, concurrency := range variants(1, 4) {
 		t.Run(fmt.Sprint("concurrency ", concurrency), func(t *testing.T) {
 			withThreeRouters(t, builtinBroker, func(f *flow) {
 				slots := workers * concurrency
@@ -203,7 +203,7 @@ func TestFlow_UnreadDeliveryKeepsItsTimeout(t *testing.T) {
 
 // The worker's keepalives arrive, but it starts no handler while a round trip takes longer than its lease.
 func TestFlow_SlowNetworkConsumesNoAttempt(t *testing.T) {
-	for name, order := range map[string]client.WorkOption{"standard": client.Concurrency(1), "fifo": client.Serial(true)} {
+	for name, order := range namedVariants(map[string]client.WorkOption{"standard": client.Concurrency(1), "fifo": client.Serial(true)}, "fifo") {
 		t.Run(name, func(t *testing.T) {
 			withQueueOnEachBroker(t, func(f *fixture) {
 				k := f.work(order, client.Timeout(time.Second), client.MaxRetries(1))

@@ -48,7 +48,7 @@ func (l *workload) stir() {
 }
 
 func TestFailover_KeepsGuarantees(t *testing.T) {
-	for _, f := range []fault{crashFault, restartFault} {
+	for _, f := range variants(crashFault, restartFault) {
 		t.Run(f.name, func(t *testing.T) {
 			checkUnderLoad(t, builtinBroker, func(l *workload) {
 				for _, i := range l.instances {

@@ -52,7 +52,7 @@ var migratingOperations = append([]operation{
 
 func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
 	crashes := []fault{crashFault, meshCrashFault}
-	for name, c := range map[string]struct {
+	for name, c := range namedVariants(map[string]struct {
 		backend    backend
 		operations []operation
 		faults     []fault
@@ -62,7 +62,7 @@ func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
 		"broker faults": {remoteBroker, pipelineOperations, brokerFaults},
 		"mixed":         {mixedBrokers, pipelineOperations, slices.Concat(crashes, brokerFaults)},
 		"migrating":     {mixedBrokers, migratingOperations, crashes},
-	} {
+	}, "builtin", "mixed", "migrating") {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, testseed.Seed(t), c.backend, func(w *world) {
 				l := startWorkload(w, 2)

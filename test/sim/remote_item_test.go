@@ -248,12 +248,12 @@ func TestJoin_SurvivesMigrationToRemoteBrokerAndBack(t *testing.T) {
 }
 
 func TestBlockedGroup_ResumesAfterMigrations(t *testing.T) {
-	for name, path := range map[string][]backend{
+	for name, path := range namedVariants(map[string][]backend{
 		"to remote":      {builtinBroker, remoteBroker},
 		"to builtin":     {remoteBroker, builtinBroker},
 		"there and back": {remoteBroker, builtinBroker, remoteBroker},
 		"twice":          {remoteBroker, builtinBroker, remoteBroker, builtinBroker, remoteBroker},
-	} {
+	}, "twice") {
 		t.Run(name, func(t *testing.T) {
 			withRemoteQueue(t, func(f *fixture) {
 				f.routeAllTo(path[0])

@@ -21,7 +21,11 @@ func TestServices_WorkInEveryMix(t *testing.T) {
 	}
 	d.deploy("all services are new", all(next))
 	checkCLI(t, old, d.mesh.URL)
-	for _, service := range harness.Services {
+	oldAlone := harness.Services
+	if testing.Short() {
+		oldAlone = []string{"router"} // the steps above have already paired each old service with each new one
+	}
+	for _, service := range oldAlone {
 		d.deploy("only "+service+" is old", all(next).with(service, old))
 		run(t, next, d.mesh.URL, "message", "ls")
 	}
