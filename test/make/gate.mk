@@ -24,7 +24,7 @@ gate-sim:
 	$(SIM_CASES) -short
 
 gate-race:
-	GOGC=400 $(GOTEST) -tags uncached -race -p 2 -skip '^TestSimulation$$' $(RACE_PACKAGES)
+	GOGC=400 $(GOTEST) -tags uncached -race $(CACHE_LINK) -p 2 -skip '^TestSimulation$$' $(RACE_PACKAGES)
 
 # Separate commands keep a broker's tests from running in parallel.
 gate-rabbitmq:

@@ -21,7 +21,7 @@ func (s *Server) describeReplication(replicas map[string]cluster.Replica) *node.
 	for name := range groups {
 		g := groups[name]
 		members := append(slices.Collect(maps.Keys(g.Peers)), self)
-		members = append(members, make([]string, max(g.Size-len(members), 0))...) // the members that it has never heard from
+		members = append(members, make([]string, max(g.Size-len(members), 0))...) // the members whose ids it does not know
 		slices.Sort(members)
 		r.Groups = append(r.Groups, members)
 		r.HasEmptyReplica = r.HasEmptyReplica || g.PIndex == 0

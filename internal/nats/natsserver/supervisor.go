@@ -52,7 +52,7 @@ func (v *supervisor) reportFailure(fault *wire.NodeFault) {
 	v.setFailed()
 }
 
-// decide runs one round, and then calls observe for the node's condition. The action is node.Stay if ctx has ended.
+// decide runs one round, and then calls observe for the node's condition. The action is node.Remain if ctx has ended.
 func (v *supervisor) decide(ctx context.Context, observe func() node.Condition) node.Decision {
 	round, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -329,7 +329,7 @@ func (c *cluster) endRound(h *host, p *process) {
 	}
 	p.state, p.decision = Step(p.state, &Observation{c.measure(h, p), c.condition(h, p)}, c.now)
 	switch p.decision.Action {
-	case Stay:
+	case Remain:
 		p.report = new(p.decision.Report)
 		c.beginRound(h, p)
 	case Leave:

@@ -70,7 +70,7 @@ type Action uint8
 
 // The values of Action.
 const (
-	Stay   Action = iota
+	Remain Action = iota
 	Leave         // restart on standby
 	Return        // end the standby and start JetStream
 )

@@ -9,21 +9,21 @@ import (
 const (
 	// suspicionLoad is the Decision.Load while a node is suspected. A ping and its reply take half a second at 1 Mbit/s.
 	suspicionLoad = 32 << 10
-	// replyDelay is the time after a peer's last reply from which it counts as unheard.
+	// replyDelay is the time after a peer's last reply from which only the relayed reports count as current.
 	replyDelay = 2 * Round
-	// linkDelay is how long a peer must be running and unheard before its link counts as broken.
+	// linkDelay is how long a peer must be running without replying before its link counts as broken.
 	linkDelay = 4 * time.Second
 )
 
 // peerState is what a node remembers about another one in service.
 type peerState struct {
 	detector detector
-	// heardAt is when the peer last replied, or else when a third node began to relay its reports.
-	heardAt time.Time
-	// isListed is set if the peer has a current report, and isUnheard if only third nodes have delivered that.
-	isListed, isUnheard bool
-	isUnreachable       bool // see Report.Unreachable
-	isSilent, isSuspect bool
+	// contactAt is when the peer last replied, or else when a third node began to relay its reports.
+	contactAt time.Time
+	// isListed is set if the peer has a current report, and isOnlyRelayed if only third nodes have delivered that.
+	isListed, isOnlyRelayed bool
+	isUnreachable           bool // see Report.Unreachable
+	isSilent, isSuspect     bool
 }
 
 // evaluatePeers returns the states of the peers after a round.
@@ -36,15 +36,15 @@ func (s *State) evaluatePeers(o *Observation, others view, now time.Time) map[st
 		}
 		p, repliedAt := s.peers[name], o.Peers[name].RepliedAt
 		if !p.isListed {
-			p.heardAt = report.at
+			p.contactAt = report.at
 		}
-		if repliedAt.After(p.heardAt) {
-			p.heardAt = repliedAt
+		if repliedAt.After(p.contactAt) {
+			p.contactAt = repliedAt
 		}
-		p.isListed, p.isUnheard = isListed, isListed && now.Sub(repliedAt) > replyDelay
+		p.isListed, p.isOnlyRelayed = isListed, isListed && now.Sub(repliedAt) > replyDelay
 		// A peer that is connected but does not reply is only slow. A broken link can reconnect without ever working.
-		p.isUnreachable = p.isUnheard && (p.isUnreachable || report.at.Sub(p.heardAt) >= linkDelay && !slices.Contains(o.Connected, name))
-		p.isSilent, p.isSuspect = now.Sub(repliedAt) >= maxSilence, p.isUnheard
+		p.isUnreachable = p.isOnlyRelayed && (p.isUnreachable || report.at.Sub(p.contactAt) >= linkDelay && !slices.Contains(o.Connected, name))
+		p.isSilent, p.isSuspect = now.Sub(repliedAt) >= maxSilence, p.isOnlyRelayed
 		if !p.isSilent { // the history survives the reconnect of a congested route
 			p.isSuspect = p.isSuspect || compare(o, name, false).isSuspect()
 			p.detector.observe(compare(o, name, s.load > 0))

@@ -97,7 +97,7 @@ func (d Directory) Reply(own *Report, recipient string, now time.Time) []Relayed
 	return reports
 }
 
-// view holds the reports of the other running nodes by name. It is empty if this node has heard from none.
+// view holds the reports of the other running nodes by name. It is empty if this node has no recent reply.
 type view map[string]dated
 
 // view returns the reports that are at most maxSilence older than the newest one. A node thus counts as missing only if

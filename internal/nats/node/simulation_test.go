@@ -64,8 +64,8 @@ func (c *cluster) isSound(h *host) bool {
 	return h.ailment == sound && !slices.ContainsFunc(c.hosts, func(other *host) bool { return c.isBroken(h, other) })
 }
 
-// checkBadNodesStayOut runs for d, during which the ailments do not change.
-func (c *cluster) checkBadNodesStayOut(d time.Duration) {
+// checkBadNodesAreOut runs for d, during which the ailments do not change.
+func (c *cluster) checkBadNodesAreOut(d time.Duration) {
 	for end := c.now.Add(d); c.now.Before(end); c.run(Round) {
 		for i, h := range c.hosts {
 			isOut, canBeSpared := !h.isInService(), c.hasMajority(h, c.isSound)
@@ -136,7 +136,7 @@ func TestSimulation_SingleFaultLeavesWithin20Seconds(t *testing.T) {
 				c.run(10 * time.Second)
 				c.afflict(c.anyHost(), a)
 				c.run(20 * time.Second)
-				c.checkBadNodesStayOut(Round)
+				c.checkBadNodesAreOut(Round)
 			})
 		})
 	}
@@ -148,7 +148,7 @@ func TestSimulation_SingleFaultLeavesOnce(t *testing.T) {
 			simulate(t, func(c *cluster) {
 				c.afflict(c.anyHost(), a)
 				c.run(leaveTime)
-				c.checkBadNodesStayOut(2 * time.Minute)
+				c.checkBadNodesAreOut(2 * time.Minute)
 				c.checkAllReturn()
 				departures := 0
 				for _, h := range c.hosts {
@@ -185,7 +185,7 @@ func TestSimulation_RandomFaults(t *testing.T) {
 			}
 			c.run(leaveTime)
 			c.checkQuorums()
-			c.checkBadNodesStayOut(time.Minute)
+			c.checkBadNodesAreOut(time.Minute)
 		}
 		c.checkAllReturn()
 	})

@@ -99,7 +99,7 @@ func (sb *standby) isNeeded(own *Report, o *Observation, others view, now time.T
 func (s *State) advanceTest(d *Decision, o *Observation, now time.Time) {
 	sb, reachesAll := &s.standby, len(o.Peers) > 0
 	for name := range s.peers {
-		reachesAll = reachesAll && !s.peers[name].isUnheard
+		reachesAll = reachesAll && !s.peers[name].isOnlyRelayed
 	}
 	switch isOnTime, isAnswered := keepsUp(s.note.Kind, o, now); {
 	case sb.testLoad == 0:
