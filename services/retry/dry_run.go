@@ -29,7 +29,7 @@ func (s *Service) dryRun(ctx context.Context, q wire.DelayedOpRequest, batch sha
 	results, err := mesh.FanOut(s.host.Names(), func(name string) (shardhost.AdminBatchResult, error) {
 		return shardhost.SendRequest(ctx, s.host, name, opRPC, batch)
 	})
-	if err = cmp.Or(err, pausedErr); err != nil {
+	if err := cmp.Or(err, pausedErr); err != nil {
 		return reply, err
 	}
 	results = append(results, paused...)

@@ -25,7 +25,7 @@ func (a *Agent) Poll(ctx context.Context) {
 	connected := a.server.Membership().Connected
 	reports, _, _ := mesh.Gather(ctx, a.nc, subjectReport, reportRequest{}, mesh.AtLeast[report](connected+1, replyTimeout)) // the next poll asks again
 	isSelf := func(n wire.ClusterNode) bool { return n.Name == a.node.Name }
-	var direct []wire.ClusterNode
+	direct := make([]wire.ClusterNode, 0, len(reports))
 	for i := range reports {
 		direct = append(direct, reports[i].Node)
 	}

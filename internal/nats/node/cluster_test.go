@@ -297,7 +297,7 @@ func (c *cluster) condition(h *host, p *process) Condition {
 			condition.Connected = append(condition.Connected, other.name)
 		}
 	}
-	switch h.ailment { //nolint:exhaustive // the others affect only measurements
+	switch h.ailment { // the others affect only measurements
 	case failingDisk:
 		condition.Failure = &wire.NodeFault{Kind: wire.FaultDisk, Detail: string(failingDisk)}
 	case fullDisk:

@@ -210,7 +210,8 @@ func TestSimulation_HiddenFaultReturnsEverLessOften(t *testing.T) {
 	simulate(t, func(c *cluster) {
 		h := c.anyHost()
 		c.afflict(h, loadedDisk)
-		if c.run(20 * time.Minute); h.returns > 5 || h.isInService() {
+		c.run(20 * time.Minute)
+		if h.returns > 5 || h.isInService() {
 			c.fatalf("got %d returns and %s in service: %t, want at most 5 and standby", h.returns, h.name, h.isInService())
 		}
 	})

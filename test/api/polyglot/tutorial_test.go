@@ -48,6 +48,13 @@ func followPages(t *testing.T, pages map[string][]byte) {
 	}
 }
 
+// terminal is a shell into which a test types commands.
+type terminal struct {
+	t     *testing.T
+	shell *harness.Process
+	input io.Writer
+}
+
 // follow runs the steps of a tutorial.
 func (sh *terminal) follow(steps []doctest.Step) {
 	sh.t.Helper()
@@ -79,13 +86,6 @@ func stepsOf(page string) (steps []doctest.Step) {
 		}
 	}
 	return slices.DeleteFunc(steps, func(s doctest.Step) bool { return s.Command == "make build" })
-}
-
-// terminal is a shell into which a test types commands.
-type terminal struct {
-	t     *testing.T
-	shell *harness.Process
-	input io.Writer
 }
 
 // startTerminal returns a terminal in a stand-in for a built clone.

@@ -140,7 +140,7 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 			warnOfNeededSkip(a, selector)
 		}
 	}
-	var tasks []*wire.TaskStartRequest // one for each source
+	tasks := make([]*wire.TaskStartRequest, 0, len(of.selectors())) // one for each source
 	for _, selector := range of.selectors() {
 		tasks = append(tasks, &wire.TaskStartRequest{All: of.All, Selector: selector, Actor: actorName()})
 	}

@@ -233,12 +233,12 @@ func (p *page) index(root *kong.Node) {
 func (p *page) command(c *kong.Node) {
 	path, flags := pathOf(c), p.flags(c)
 	if c.Leaf() || flags != "" || details[path] != "" {
-		usage := path
+		usage := []string{path}
 		for _, a := range c.Positional {
-			usage += " " + a.ShortSummary()
+			usage = append(usage, a.ShortSummary())
 		}
 		help := guidePath.ReplaceAllString(escape(c.Help+" "+details[path]), "[$0](../$1)")
-		p.text(fmt.Sprintf("**`%s`**: %s %s", usage, help, flags))
+		p.text(fmt.Sprintf("**%#q**: %s %s", strings.Join(usage, " "), help, flags))
 	}
 	for _, child := range c.Children {
 		p.command(child)

@@ -134,9 +134,9 @@ func renderReference(t *testing.T) string {
 		}
 		kind, labelList := strings.ToLower(f.GetType().String()), strings.Join(labels, ", ")
 		if labelList == "`service`" && kind != "histogram" {
-			rows[kind] += fmt.Sprintf("| `%s` | %s |\n", name, f.GetHelp())
+			rows[kind] += fmt.Sprintf("| %#q | %s |\n", name, f.GetHelp())
 		} else {
-			rows[""] += fmt.Sprintf("| `%s` | %s | %s | %s |\n", name, kind, labelList, f.GetHelp())
+			rows[""] += fmt.Sprintf("| %#q | %s | %s | %s |\n", name, kind, labelList, f.GetHelp())
 		}
 	}
 	return fmt.Sprintf(referenceIntro+referenceTables, wire.OtherRoutes, rows["counter"], rows["gauge"], rows[""])
