@@ -58,12 +58,25 @@ func toleratedFailures(s *wire.ClusterStatus) int {
 	if s.Health == wire.HealthUnavailable {
 		return 0
 	}
-	surplus := countRunning(s.Nodes) - quorum(len(s.Nodes))
+	reliable := map[string]bool{}
+	for _, n := range s.Nodes {
+		if isReliable(n) {
+			reliable[n.Name] = true
+		}
+	}
+	surplus := len(reliable) - quorum(len(s.Nodes))
 	for i := range s.Stores {
-		store := &s.Stores[i]
-		surplus = min(surplus, countReplicas(store, wire.ReplicaCurrent)-quorum(len(store.Replicas)))
+		replicas := s.Stores[i].Replicas
+		current := slices.DeleteFunc(slices.Clone(replicas), func(r wire.Replica) bool { return r.State != wire.ReplicaCurrent || !reliable[r.Node] })
+		surplus = min(surplus, len(current)-quorum(len(replicas)))
 	}
 	return max(surplus, 0)
+}
+
+// isReliable reports whether a node is known to remain in service if another one fails. A node that is stopping or
+// damaged leaves whether or not the quorum needs it.
+func isReliable(n wire.ClusterNode) bool {
+	return (n.State == wire.NodeOnline || n.State == wire.NodeStarting) && (n.Fault == nil || n.Fault.Kind != wire.FaultDamage)
 }
 
 // listInstances returns the instances ordered by service and name.

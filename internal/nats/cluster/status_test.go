@@ -90,6 +90,23 @@ func TestStatus_CountsToleratedFailures(t *testing.T) {
 	}
 }
 
+func TestStatus_ToleratesNoFailureWhileNodeMustLeave(t *testing.T) {
+	for _, c := range []struct {
+		node wire.ClusterNode
+		want int
+	}{
+		{wire.ClusterNode{State: wire.NodeOnline, Fault: &wire.NodeFault{Kind: wire.FaultClock}}, 1},
+		{wire.ClusterNode{State: wire.NodeOnline, Fault: &wire.NodeFault{Kind: wire.FaultDamage}}, 0},
+		{wire.ClusterNode{State: wire.NodeStopping}, 0},
+	} {
+		o := newObservation()
+		o.agents[1].Node.State, o.agents[1].Node.Fault = c.node.State, c.node.Fault
+		if got := *o.status().ToleratedFailures; got != c.want {
+			t.Errorf("%s node with the fault %v: got %d tolerated failures, want %d", c.node.State, c.node.Fault, got, c.want)
+		}
+	}
+}
+
 // The status must name each impaired node with its own condition, and claim a lost quorum only if that is certain.
 func TestStatus_ReportsEveryPairOfNodeConditions(t *testing.T) {
 	type condition struct {
