@@ -20,10 +20,22 @@ type taskBounds struct {
 // selectionOf returns the parts of a request that must equal those of its dry run.
 func selectionOf(kind string, q *wire.TaskStartRequest) []any { return []any{kind, &q.Selector} }
 
+// snapshotOf returns the snapshot for the reply to the dry run q.
+func (k deadLetterTasks) snapshotOf(ctx context.Context, kind string, q *wire.TaskStartRequest, bounds taskBounds) (string, error) {
+	text, err := snapshot.Encode(selectionOf(kind, q), bounds)
+	if err != nil {
+		return "", err
+	}
+	return snapshot.Bind(ctx, k.s.host.Conn, text)
+}
+
 // boundsFor decodes the snapshot of q, or counts the dead letters now if q has none.
 func (k deadLetterTasks) boundsFor(ctx context.Context, kind string, q *wire.TaskStartRequest) (s taskBounds, err error) {
 	if q.Snapshot != "" {
-		return snapshot.Decode[taskBounds](selectionOf(kind, q), q.Snapshot)
+		if s, err = snapshot.Decode[taskBounds](selectionOf(kind, q), q.Snapshot); err != nil {
+			return s, err
+		}
+		return s, snapshot.CheckStorage(ctx, k.s.host.Conn, q.Snapshot)
 	}
 	// The bounds come first, so that the total is never less than what the task can affect.
 	s.At = meshtime.Now()

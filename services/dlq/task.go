@@ -8,7 +8,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/task"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/snapshot"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -54,7 +53,7 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 			r.Task.Refused = selected.Skipped
 		}
 		if q.DryRun && k.s.host.Require(format.Snapshots) == nil {
-			if r.Task.Snapshot, err = snapshot.Encode(selectionOf(kind, &q), selected); err != nil {
+			if r.Task.Snapshot, err = k.snapshotOf(ctx, kind, &q, selected); err != nil {
 				return wire.Task{}, err
 			}
 		}

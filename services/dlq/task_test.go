@@ -69,6 +69,15 @@ func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	}
 }
 
+func TestTask_RefusesSnapshotOfAnotherMesh(t *testing.T) {
+	original, other := startIncident(t, 5), startIncident(t, 5)
+	counted := request[wire.Task](t, original.Mesh, wire.OpTaskDiscard.Subject, wire.TaskStartRequest{All: true, DryRun: true})
+	_, err := mesh.Call(meshtest.Context(t), other.Conn, wire.OpTaskDiscard, wire.TaskStartRequest{All: true, Snapshot: counted.Snapshot})
+	if left := count(t, other.Mesh); protocol.CodeOf(err) != protocol.CodeInvalidArgs || left != 5 {
+		t.Errorf("got %v and %d remaining dead letters, want INVALID_ARGS and 5", err, left)
+	}
+}
+
 func TestTask_WithSnapshotAffectsOnlyCountedDeadLetters(t *testing.T) {
 	for name, op := range map[string]string{"redrive": wire.OpTaskRedrive.Subject, "discard": wire.OpTaskDiscard.Subject} {
 		t.Run(name, func(t *testing.T) {

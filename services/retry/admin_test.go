@@ -175,7 +175,8 @@ func TestSnapshot_LimitsOperationToCountedMessages(t *testing.T) {
 		t.Errorf("counted %d and %d, want 5 and 10", cancel.Count, release.Count)
 	}
 	m.HandOver(newDelayedMessages(40, 2)...)
-	for _, q := range []wire.DelayedOpRequest{{All: true, Snapshot: cancel.Snapshot}, {MessageID: "no id", DryRun: true}} {
+	foreign := request[wire.DelayedOpReply](t, startMesh(t), wire.OpDelayedCancel.Subject, ofAll)
+	for _, q := range []wire.DelayedOpRequest{{All: true, Snapshot: cancel.Snapshot}, {All: true, Snapshot: foreign.Snapshot}, {MessageID: "no id", DryRun: true}} {
 		if _, err := mesh.Call(meshtest.Context(t), m.Conn, wire.OpDelayedCancel, q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}

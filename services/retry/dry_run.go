@@ -13,11 +13,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func (s *Service) checkSnapshot(q *wire.DelayedOpRequest, scope snapshot.Scope) error {
+func (s *Service) checkSnapshot(ctx context.Context, q *wire.DelayedOpRequest, scope snapshot.Scope) error {
 	if q.MessageID != "" && (q.DryRun || q.Snapshot != "") {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "dry_run and snapshot cannot be combined with message_id, and nothing was changed: select a queue, a topic, an execution or all")
 	}
-	return scope.Check(s.host.Require, q.DryRun, q.Snapshot)
+	return scope.Check(ctx, s.host.Conn, s.host.Require, q.DryRun, q.Snapshot)
 }
 
 // dryRun counts the selected delayed messages on all shards, and returns their snapshot.
@@ -38,7 +38,7 @@ func (s *Service) dryRun(ctx context.Context, q wire.DelayedOpRequest, batch sha
 		parts[i] = r.Snapshot
 	}
 	reply.Count = totalOf(results)
-	reply.Snapshot, err = batch.Scope().Merge(parts)
+	reply.Snapshot, err = batch.Scope().Merge(ctx, s.host.Conn, parts)
 	return reply, err
 }
 

@@ -150,7 +150,7 @@ func (s *delayQueue) take(e *ledger.Entry) bool {
 func (s *Service) applyOp(ctx context.Context, op string, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
-	if err = cmp.Or(err, s.checkSnapshot(&q, first.Scope())); err != nil || !known {
+	if err = cmp.Or(err, s.checkSnapshot(ctx, &q, first.Scope())); err != nil || !known {
 		return wire.DelayedOpReply{}, err
 	}
 	if first.DryRun, first.Snapshot = q.DryRun, q.Snapshot; q.DryRun {

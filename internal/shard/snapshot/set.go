@@ -1,8 +1,11 @@
 package snapshot
 
 import (
+	"context"
 	"maps"
 	"slices"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -56,8 +59,8 @@ func (s Scope) Decode(text string) (set Set, err error) {
 	return set, err
 }
 
-// Merge returns one snapshot for the snapshots of several shards.
-func (s Scope) Merge(parts []string) (string, error) {
+// Merge returns the snapshot for a client, as Bind does, from the snapshots of several shards.
+func (s Scope) Merge(ctx context.Context, nc *nats.Conn, parts []string) (string, error) {
 	all := Set{}
 	for _, part := range parts {
 		set, err := s.Decode(part)
@@ -66,12 +69,17 @@ func (s Scope) Merge(parts []string) (string, error) {
 		}
 		maps.Copy(all, set)
 	}
-	return s.Encode(all)
+	text, err := s.Encode(all)
+	if err != nil {
+		return "", err
+	}
+	return Bind(ctx, nc, text)
 }
 
 // Check validates the fields dry_run and snapshot of a request, and must precede any request to a shard. It returns
 // UNSUPPORTED while a shard may belong to an older release, which would ignore them and affect all selected messages.
-func (s Scope) Check(require func(format.Feature) error, isDryRun bool, text string) error {
+// Its other errors are those of Decode and CheckStorage.
+func (s Scope) Check(ctx context.Context, nc *nats.Conn, require func(format.Feature) error, isDryRun bool, text string) error {
 	switch {
 	case !isDryRun && text == "":
 		return nil
@@ -81,5 +89,8 @@ func (s Scope) Check(require func(format.Feature) error, isDryRun bool, text str
 	if _, err := s.Decode(text); err != nil {
 		return err
 	}
-	return require(format.Snapshots)
+	if err := require(format.Snapshots); err != nil {
+		return err
+	}
+	return CheckStorage(ctx, nc, text)
 }

@@ -4,11 +4,47 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// newStorage returns a connection to a new NATS server. The meshes on all such servers have the same ID, like a mesh and
+// its restored copy.
+func newStorage(t *testing.T) *nats.Conn {
+	t.Helper()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	record, err := layout.Open(meshtest.Context(t), js, layout.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	record.ID = "mesh"
+	if err := layout.Write(meshtest.Context(t), js, record); err != nil {
+		t.Fatal(err)
+	}
+	return nc
+}
+
+func bind(t *testing.T, nc *nats.Conn, text string) string {
+	t.Helper()
+	bound, err := Bind(meshtest.Context(t), nc, text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return bound
+}
 
 func allowed(s Set, name string) (keys []ledger.Key) {
 	for key := ledger.Key(1); key <= 12; key++ {
@@ -35,7 +71,8 @@ func TestSet_AllowsOnlyCountedKeysAfterMerge(t *testing.T) {
 	keys.Add(7, false)
 	keys.Add(8, false)
 	scope := Scope{Topic: "orders"}
-	text, err := scope.Merge([]string{encode(t, scope, Set{"a": keys}), "", encode(t, scope, Set{"b": Through(3)})})
+	nc := newStorage(t)
+	text, err := scope.Merge(meshtest.Context(t), nc, []string{encode(t, scope, Set{"a": keys}), "", bind(t, nc, encode(t, scope, Set{"b": Through(3)}))})
 	set, decodeErr := scope.Decode(text)
 	if err != nil || decodeErr != nil {
 		t.Fatal(err, decodeErr)
@@ -57,7 +94,8 @@ func TestDecode_OnlyAbsentSnapshotAllowsEverything(t *testing.T) {
 
 func TestCheck_RefusesWhatCannotLimitTheAction(t *testing.T) {
 	scope := Scope{Queue: "/jobs/mail"}
-	valid := encode(t, scope, Set{})
+	nc, unbound := newStorage(t), encode(t, scope, Set{})
+	valid := bind(t, nc, unbound)
 	for name, c := range map[string]struct {
 		level    format.Level
 		isDryRun bool
@@ -71,11 +109,13 @@ func TestCheck_RefusesWhatCannotLimitTheAction(t *testing.T) {
 		"snapshot":                       {format.Newest, false, valid, ""},
 		"both":                           {format.Newest, true, valid, protocol.CodeInvalidArgs},
 		"truncated":                      {format.Newest, false, valid[:len(valid)-4], protocol.CodeInvalidArgs},
-		"of another scope":               {format.Newest, false, encode(t, Scope{}, Set{}), protocol.CodeInvalidArgs},
+		"of another scope":               {format.Newest, false, bind(t, nc, encode(t, Scope{}, Set{})), protocol.CodeInvalidArgs},
+		"of another storage":             {format.Newest, false, bind(t, newStorage(t), unbound), protocol.CodeInvalidArgs},
+		"of no storage":                  {format.Newest, false, unbound, protocol.CodeInvalidArgs},
 	} {
 		gate := format.NewGate(format.Current())
 		gate.Set(c.level)
-		if err := scope.Check(gate.Require, c.isDryRun, c.text); protocol.CodeOf(err) != c.want {
+		if err := scope.Check(meshtest.Context(t), nc, gate.Require, c.isDryRun, c.text); protocol.CodeOf(err) != c.want {
 			t.Errorf("%s: got %v, want the code %q", name, err, c.want)
 		}
 	}

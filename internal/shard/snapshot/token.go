@@ -9,6 +9,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -40,11 +41,15 @@ func Encode[B any](selection any, bounds B) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(encoded), err
 }
 
-// Decode reverses Encode. It returns INVALID_ARGS if text is malformed or belongs to another selection.
+// Decode reverses Encode and Bind. It returns INVALID_ARGS if text is malformed or belongs to another selection. The
+// service that receives text from a client must also call CheckStorage.
 func Decode[B any](selection any, text string) (none B, _ error) {
 	request, err := digest(selection)
 	if err != nil {
 		return none, err
+	}
+	if _, unbound, isBound := strings.Cut(text, storageSeparator); isBound {
+		text = unbound
 	}
 	var t token[B]
 	encoded, err := base64.RawURLEncoding.DecodeString(text)

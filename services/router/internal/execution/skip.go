@@ -23,7 +23,7 @@ func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipReq
 	if !q.All && (q.DryRun || q.Snapshot != "") {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "dry_run and snapshot cannot be combined with message_ids, and nothing was skipped: set all instead")
 	}
-	if err := cmp.Or(shardhost.CheckActor(q.Actor), dryrun.Scope{Execution: id}.Check(a.Gate.Require, q.DryRun, q.Snapshot)); err != nil {
+	if err := cmp.Or(shardhost.CheckActor(q.Actor), dryrun.Scope{Execution: id}.Check(ctx, a.Conn, a.Gate.Require, q.DryRun, q.Snapshot)); err != nil {
 		return none, err
 	}
 	request := wire.ExecutionRequest{Execution: id, SkipAll: q.All, SkipDryRun: q.DryRun, SkipSnapshot: q.Snapshot}
@@ -34,7 +34,11 @@ func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipReq
 		}
 		request.Skip = append(request.Skip, parsed)
 	}
-	return a.send(ctx, request)
+	status, err := a.send(ctx, request)
+	if err == nil {
+		status.Snapshot, err = dryrun.Bind(ctx, a.Conn, status.Snapshot)
+	}
+	return status, err
 }
 
 // skipper applies one request to skip items, a batch per commit. It continues even if the client has left.

@@ -74,11 +74,11 @@ func (c *Coordinator) pauseWith(verb string) func(context.Context, wire.QueuePau
 
 func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum wire.QueuePurgeReply, err error) {
 	selector := wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution}
-	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor), scopeOf(&r).Check(c.Gate.Require, r.DryRun, r.Snapshot)); err != nil {
-		return sum, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
+	if err := cmp.Or(checkSelector(selector), shardhost.CheckActor(r.Actor), scopeOf(&r).Check(ctx, c.Conn, c.Gate.Require, r.DryRun, r.Snapshot)); err != nil {
+		return sum, err
+	}
 	if r.DryRun {
 		return c.dryRun(ctx, selector, &r)
 	}

@@ -43,7 +43,7 @@ func (c *Coordinator) dryRun(ctx context.Context, selector wire.QueuesRequest, r
 		}
 		sum.Delayed, parts = delayed.Count, append(parts, delayed.Snapshot)
 	}
-	sum.Snapshot, err = scopeOf(r).Merge(parts)
+	sum.Snapshot, err = scopeOf(r).Merge(ctx, c.Conn, parts)
 	return sum, err
 }
 
