@@ -74,7 +74,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[int64]](), reflect.TypeFor[int64]())
 	api := humago.New(mux, config)
 	requireRoles(api, o.Users != nil)
-	api.UseMiddleware(refuseIgnoredHeaders(api), parseParameters(api))
+	api.UseMiddleware(refuseIgnoredHeaders(api), refuseIgnoredBody(api), parseParameters(api))
 	api.UseMiddleware(requireNATS(api, g.isConnected), limitBodies(quota.BodyBudget(quota.MemoryLimit())), admitRequests(api))
 
 	nc := o.Conn

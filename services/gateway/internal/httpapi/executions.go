@@ -54,7 +54,7 @@ type statusInput struct {
 type SkipSelection struct {
 	Counted
 
-	MessageIDs []string `json:"message_ids,omitempty" minItems:"1" maxItems:"1000" doc:"The failed items to skip. Excludes all."`
+	MessageIDs []string `json:"message_ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000" doc:"The failed items to skip. Excludes all."`
 	All        bool     `json:"all,omitempty" doc:"Skip every failed item except the final stage."`
 }
 
@@ -66,7 +66,7 @@ type skipInput struct {
 
 // PruneSelection is the body of a request that deletes finished executions and kept results.
 type PruneSelection struct {
-	Applications []string `json:"applications,omitempty" maxItems:"64" doc:"Delete the executions of these applications, and the results in their queues. The default is all that the user may change."`
+	Applications []string `json:"applications,omitempty" minItems:"1" nullable:"false" maxItems:"64" doc:"Delete the executions of these applications, and the results in their queues. The default is all that the user may change."`
 	OlderThanMs  int64    `json:"older_than_ms" minimum:"1" doc:"Delete only what has ended at least this long ago."`
 }
 

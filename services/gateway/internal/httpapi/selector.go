@@ -47,6 +47,7 @@ type TaskSelector wire.DLQSelector
 // fields. An unset variable in a script would otherwise make a task discard more than was meant.
 func (TaskSelector) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
 	for name, field := range s.Properties {
+		field.Nullable = false
 		if field.Type == huma.TypeString {
 			field.MinLength = new(1)
 			field.PrecomputeMessages()

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"encoding/json/jsontext"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -112,12 +113,14 @@ type bodyRewriter struct {
 	result  []byte // the rewritten form of data[:copied]
 	copied  int64
 	problem *Problem
+
+	refusesNull bool
 }
 
-// parseBody returns a JSON body in which text such as "30s" is replaced by the value that the schema requires. It leaves
-// syntax errors for huma to report.
+// parseBody returns a JSON body in which text such as "30s" is replaced by the value that the schema requires. It returns a
+// problem for a null field if refusesNull(op), and leaves syntax errors for huma to report.
 func parseBody(schemas huma.Registry, op *huma.Operation, data []byte) ([]byte, *Problem) {
-	r := bodyRewriter{schemas: schemas, decoder: jsontext.NewDecoder(bytes.NewBuffer(data), json.DefaultOptionsV1()), data: data}
+	r := bodyRewriter{schemas: schemas, decoder: jsontext.NewDecoder(bytes.NewBuffer(data), json.DefaultOptionsV1()), data: data, refusesNull: refusesNull(op)}
 	if !r.value("", op.RequestBody.Content[plainJSON].Schema) || r.result == nil {
 		return data, r.problem
 	}
@@ -149,7 +152,11 @@ func (r *bodyRewriter) members(name string, s *huma.Schema, kind jsontext.Kind) 
 				return false
 			}
 			name = token.String()
-			member = s.Properties[name]
+			member = propertyOf(s, name)
+		}
+		if r.refusesNull && r.decoder.PeekKind() == 'n' {
+			r.problem = nullProblem(name)
+			return false
 		}
 		if !r.value(name, member) {
 			return false
@@ -157,6 +164,19 @@ func (r *bodyRewriter) members(name string, s *huma.Schema, kind jsontext.Kind) 
 	}
 	_, err = r.decoder.ReadToken()
 	return err == nil
+}
+
+// propertyOf returns the schema of a field, or nil. Like huma and the decoder, it ignores the case of the name.
+func propertyOf(s *huma.Schema, name string) *huma.Schema {
+	if property, isExact := s.Properties[name]; isExact {
+		return property
+	}
+	for known, property := range s.Properties {
+		if strings.EqualFold(known, name) {
+			return property
+		}
+	}
+	return nil
 }
 
 func (r *bodyRewriter) scalar(name string, s *huma.Schema) bool {
