@@ -357,7 +357,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'The mesh was restored from a backup and is paused.'
-              description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume`.'
+              description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume --nats URL` with the address of this mesh.'
               runbook: docs/how-to/runbooks.md#waybillrestorepaused
   - name: WaybillRunFailed fires once for two gateways
     interval: 1m

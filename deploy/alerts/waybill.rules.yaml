@@ -33,7 +33,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The mesh was restored from a backup and is paused.'
-          description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume`.'
+          description: 'It accepts and delivers no message. Unless this is a drill, stop the original mesh and run `waybill mesh resume --nats URL` with the address of this mesh.'
           runbook: docs/how-to/runbooks.md#waybillrestorepaused
       - alert: WaybillReplicaUnhealthy
         expr: 'min by (node) (waybill_cluster_replica_current or waybill_cluster_node_online) == 0'

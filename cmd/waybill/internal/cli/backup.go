@@ -128,9 +128,18 @@ func (c *restoreCmd) Run(a *app) error {
 		}
 		if result.Paused {
 			a.printf("the mesh starts paused: you can inspect it, but it accepts and delivers no message, and contacts no broker or webhook")
-			a.printf("to recover with it, stop the original mesh and run: waybill mesh resume")
+			a.printf("to recover with it, stop the original mesh and run: %s", c.resumeCommand(a))
 		}
 	})
+}
+
+// resumeCommand returns the command that resumes the restored mesh. A data directory has no address yet, and the user's
+// default address is usually that of the original mesh.
+func (c *restoreCmd) resumeCommand(a *app) string {
+	if c.Data == "" {
+		return a.command("mesh resume")
+	}
+	return "waybill mesh resume --nats URL, where URL is the NATS address that waybill up prints for the restored mesh"
 }
 
 // source returns the name of the backup for messages.

@@ -114,7 +114,7 @@ func copyMeshForBlobs(a *app, file string) error {
 		return a.withServiceHint(err)
 	}
 	if m.Mesh.Paused {
-		return protocol.Errorf(protocol.CodeConflict, "this mesh is a paused copy, which lacks the newer references of its original: connect to the original, or run `waybill mesh resume`")
+		return protocol.Errorf(protocol.CodeConflict, "this mesh is a paused copy, which lacks the newer references of its original: connect to the original, or run `%s`", a.command("mesh resume"))
 	}
 	return checkBrokersAreEmpty(a) // a message may have moved to a broker meanwhile
 }

@@ -174,7 +174,7 @@ var examples = map[string]string{
 	"cluster status":        "waybill cluster status\nwaybill cluster status --json",
 	"mesh upgrade status":   "waybill mesh upgrade status\nwaybill mesh upgrade status --json",
 	"mesh upgrade finalize": "waybill mesh upgrade finalize",
-	"mesh resume":           "waybill mesh resume",
+	"mesh resume":           "waybill mesh resume --nats nats://127.0.0.1:4223",
 	"mesh blob referenced":  "waybill mesh blob referenced --backup mesh.tar.zst",
 	"mesh blob prune":       "waybill mesh blob prune /srv/blobs --dry-run\nwaybill mesh blob prune /srv/blobs --older-than 168h",
 	"cluster verify":        "waybill cluster verify",

@@ -12,28 +12,45 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
 
 type meshResumeCmd struct {
 	Wait time.Duration `default:"1m" help:"Time to wait until all services have resumed and are ready. 0 returns at once." placeholder:"DURATION"`
 }
 
+type meshResumeResult struct {
+	wire.MeshResumeReply
+
+	// NATS is the URL of the server that the command has reached, without credentials.
+	NATS string `json:"nats"`
+}
+
 func (c *meshResumeCmd) Run(a *app) error {
 	if c.Wait < 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --wait %v: must not be negative", c.Wait)
 	}
-	reply, err := call(a, wire.OpMeshResume, wire.MeshResumeRequest{Actor: actorName()})
+	result, err := withAdmin(a, requestTimeout, func(ctx context.Context, nc *nats.Conn) (meshResumeResult, error) {
+		address := redact.URL(nc.ConnectedUrl())
+		reply, err := mesh.Call(ctx, nc, wire.OpMeshResume, wire.MeshResumeRequest{Actor: actorName()})
+		return meshResumeResult{MeshResumeReply: reply, NATS: address}, err
+	})
+	if protocol.CodeOf(err) == protocol.CodeUnavailable {
+		// The usual hint is to run `waybill up`, which could start the original mesh again.
+		cause, _, _ := strings.Cut(protocol.AsError(err).Message, "\n  next: ")
+		return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: if the restored mesh is not at %s, pass its address with --nats", cause, redact.URL(a.flags.NATS))
+	}
 	if err == nil && c.Wait > 0 {
 		err = c.await(a)
 	}
 	if err != nil {
 		return err
 	}
-	return a.show(reply, func() {
-		if reply.Changed {
-			a.printf("resumed the mesh")
+	return a.show(result, func() {
+		if result.Changed {
+			a.printf("resumed the mesh at %s", result.NATS)
 		} else {
-			a.printf("the mesh is not paused")
+			a.printf("the mesh at %s is not paused; to resume another mesh, pass its address with --nats", result.NATS)
 		}
 	})
 }
