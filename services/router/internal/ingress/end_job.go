@@ -22,7 +22,7 @@ func (p *request) extractOnEnd(h nats.Header) error {
 	case values == nil:
 		return nil
 	case p.jobHeaders == nil:
-		return protocol.Errorf(protocol.CodeUnsupported, "only a job can have the header %s: for a run, set on_end in its start or close", protocol.HeaderOnEnd)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "only a job can have the header %s: for a run, set on_end in its start or close", protocol.HeaderOnEnd)
 	}
 	var err error
 	p.onEnd, err = protocol.ParseOnEnd(values[0])
