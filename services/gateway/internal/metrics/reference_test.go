@@ -125,8 +125,9 @@ func renderReference(t *testing.T) string {
 		if rest, ok := strings.CutPrefix(name, routePrefix); ok && help[meshPrefix+rest] == f.GetHelp() {
 			continue // it is in the row of the mesh's metric
 		}
+		names := "`" + name + "`"
 		if variant := routePrefix + strings.TrimPrefix(name, meshPrefix); help[variant] == f.GetHelp() {
-			name += "`, `" + variant
+			names += ", `" + variant + "`"
 		}
 		var labels []string
 		for _, l := range f.GetMetric()[0].GetLabel() {
@@ -134,9 +135,9 @@ func renderReference(t *testing.T) string {
 		}
 		kind, labelList := strings.ToLower(f.GetType().String()), strings.Join(labels, ", ")
 		if labelList == "`service`" && kind != "histogram" {
-			rows[kind] += fmt.Sprintf("| %#q | %s |\n", name, f.GetHelp())
+			rows[kind] += fmt.Sprintf("| %s | %s |\n", names, f.GetHelp())
 		} else {
-			rows[""] += fmt.Sprintf("| %#q | %s | %s | %s |\n", name, kind, labelList, f.GetHelp())
+			rows[""] += fmt.Sprintf("| %s | %s | %s | %s |\n", names, kind, labelList, f.GetHelp())
 		}
 	}
 	return fmt.Sprintf(referenceIntro+referenceTables, wire.OtherRoutes, rows["counter"], rows["gauge"], rows[""])
