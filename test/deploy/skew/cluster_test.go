@@ -60,3 +60,26 @@ func TestCluster_UpgradesRollsBackAndFinalizesUnderPipelines(t *testing.T) {
 	sums.CheckSums()
 	nodes.Balanced()
 }
+
+// A node of each version crashes while its version has the majority, and while it has the minority.
+func TestCluster_SurvivesCrashesDuringUpgrade(t *testing.T) {
+	old, next := harness.Baseline(t), buildUnderTest(t)
+	old.Binary(t) // compile before the load starts
+	next.Binary(t)
+	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = old }})
+	nodes.AwaitReplicated()
+	crash := func(n *harness.Node) func() {
+		return func() {
+			n.Kill()
+			nodes.Queues("") // returns once the other nodes own all shards
+			n.Restart()
+			nodes.AwaitReplicated()
+		}
+	}
+	var steps []func()
+	for _, n := range nodes.All[:2] {
+		steps = append(steps, func() { n.Replace(next) }, crash(n), crash(nodes.All[2]))
+	}
+	harness.RunPipeline(t, nodes.Mesh, steps...)
+	nodes.Balanced()
+}
