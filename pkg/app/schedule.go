@@ -42,6 +42,11 @@ func (s *ResultStage[A, R]) ScheduleAfter(cron Cron, args A, input Input, opts .
 	s.target.app.scheduleStart(cron, input, final, opts)
 }
 
+// ScheduleAfter is like [ResultStage.ScheduleAfter]. The handler reads the results of all messages outside inner joins.
+func (s *JoinStage[A, T, R]) ScheduleAfter(cron Cron, args A, input Input, opts ...StartOption) {
+	s.stage.ScheduleAfter(cron, args, input, opts...)
+}
+
 // scheduleStart declares a schedule that starts executions. final may be nil.
 func (a *App) scheduleStart(cron Cron, input Input, final *outgoing, opts []StartOption) {
 	placeholder := a.newExecutionID()

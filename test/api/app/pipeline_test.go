@@ -66,6 +66,28 @@ func TestAfter_NestsConcurrentJoins(t *testing.T) {
 	wantResult(t, must(leaf.Start(ctx, order{ID: 5})), 5)
 }
 
+func TestScheduleAfter_GivesResultsToFinalStage(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop, runs := startMesh(t), testContext(t), app.New("shop"), make(chan string, 1)
+	leaf, scale := app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, int](shop, "scale")
+	leaf.Work(func(ctx context.Context, o order) (int, error) {
+		select {
+		case runs <- app.Delivery(ctx).Execution:
+		default:
+		}
+		return o.ID, nil
+	})
+	scale.Work(scaleSum)
+	scale.ScheduleAfter(app.Cron{Expression: "* * * * * *"}, order{ID: 10}, leaf.Input(order{ID: 3}))
+	mesh.Serve(shop)
+	select {
+	case id := <-runs:
+		wantResult(t, scale.Execution(id), 30)
+	case <-ctx.Done():
+		t.Fatal("got no scheduled run")
+	}
+}
+
 func TestEmit_GivesJoinStageNoResults(t *testing.T) {
 	t.Parallel()
 	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
