@@ -12,10 +12,13 @@ const (
 	requirementsPage = "test/docs/requirements.md"
 	threatsPage      = "docs/development/threats.md"
 	conformanceDir   = "test/brokers/brokertest"
+
+	// inapplicableRequirement is the only requirement that may lack a test.
+	inapplicableRequirement = "B108"
 )
 
 var (
-	requirementRow = regexp.MustCompile(`(?m)^\| ([A-Z]\d+) \| .* \| (.*) \| (\S+) \|$`)
+	requirementRow = regexp.MustCompile(`(?m)^\| ([A-Z]\d+) \| .* \| (.*) \|$`)
 	threatRow      = regexp.MustCompile(`(?m)^\| (.*) \| .* \| (.*) \|$`)
 	testFunc       = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark)\w+)\(`)
 	testMention    = regexp.MustCompile(`\b(?:Test|Fuzz|Benchmark)[A-Z]\w+`)
@@ -41,8 +44,8 @@ func TestRequirements_NameExistingTests(t *testing.T) {
 	cases := conformanceCases(t)
 	packages := map[string]testNames{"conformance": {tests: cases}}
 	for _, row := range rows {
-		id, cell, state := row[1], row[2], row[3]
-		if cell == "–" && state != "built" {
+		id, cell := row[1], row[2]
+		if id == inapplicableRequirement {
 			continue
 		}
 		for group := range strings.SplitSeq(cell, "; ") {
