@@ -260,7 +260,7 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 // guide. routes lists the cluster addresses of all three servers.
 func documentedServer(t *testing.T, i int, routes []string) *server.Options {
 	t.Helper()
-	guide, err := os.ReadFile(repo.Path("docs/how-to/run-a-cluster.md"))
+	guide, err := os.ReadFile(repo.Path("docs/how-to/separate-services.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
