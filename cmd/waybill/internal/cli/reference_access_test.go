@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -56,7 +55,7 @@ func (p *page) roles() {
 func (p *page) restrictions() {
 	p.heading(2, "Restrictions")
 	p.text("Producers and workers can have any restriction, and operators only `--application`. A user without restrictions can use every name. " +
-		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
+		"A user with any restriction can use only the listed names. For example, a user with only `--topic orders` can use no named queue and no execution. " +
 		"The name `*` permits all names of its kind, except applications. Each list holds at most 64 names.")
 	p.table([][]string{
 		{"`--application`", "The [application's](#applications) routes, named queues, consumer groups, namespace, executions and declarations", "No"},
@@ -66,7 +65,7 @@ func (p *page) restrictions() {
 		{"`--namespace`", "Calling and enqueuing jobs for the namespace's functions, and [serving them](#namespaces-of-no-application) unless it is an application's. With `--queue`, the default is `default`", "No"},
 	}, "Flag of `waybill user add`", "Permits", "Patterns")
 	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
-		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun.")
+		"To enqueue a job, a user needs access to both its named queue and its namespace. That also applies to an `on_end` job that a start or a rerun names.")
 	p.applications()
 }
 
@@ -86,8 +85,8 @@ func (p *page) applications() {
 	p.heading(3, "Execution ids")
 	p.text("Ids are shared by the whole mesh, so start each with the application's name, as in `billing-order-7`. These unused ids are reserved:")
 	p.table([][]string{
-		{"Starts with `APP-`, for an application that a user has", "The longest such application"},
-		{"Matches an `--execution` other than `*`", "The users with that restriction"},
+		{"Starts with `APP-`, where some user has `--application APP`", "That application. If both `shop` and `shop-eu` exist, `shop-eu-7` belongs to `shop-eu`"},
+		{"Matches some user's `--execution`, other than `*`", "The users with that restriction"},
 		{"Ends like the id of a scheduled run, as in `-20270328T000000Z`", "Schedules"},
 	}, "Id (the first matching row applies)", "Reserved for")
 	p.text("Other restricted users get `FORBIDDEN`. An id that is not reserved, such as `order-7`, goes to the first execution that uses it. " +
@@ -104,7 +103,7 @@ func (p *page) applications() {
 
 func (p *page) requestSubjects(t *testing.T) {
 	t.Helper()
-	subjects, own := map[string][]string{}, []string{}
+	subjects, perApplication := map[string][]string{}, map[string][]string{}
 	for _, rule := range access.Rules() {
 		subject := strings.TrimPrefix(rule.Subject, clientwire.Prefix)
 		roles := leastRoles(func(role wire.Role) bool { return rule.Check(&wire.User{Role: role}) == nil })
@@ -112,16 +111,19 @@ func (p *page) requestSubjects(t *testing.T) {
 			requireInAliases(t, "| "+quote(subject[strings.LastIndex(subject, ".")+1:])+" | "+roles+" |")
 			continue
 		}
-		subjects[roles] = append(subjects[roles], quote(subject))
+		list := subjects
 		if rule.PerApplication {
-			own = append(own, quote(subject))
+			list = perApplication
 		}
+		list[roles] = append(list[roles], quote(subject))
 	}
 	var rows [][]string
-	for _, roles := range slices.Sorted(maps.Keys(subjects)) {
-		rows = append(rows, []string{roles, strings.Join(slices.Sorted(slices.Values(subjects[roles])), ", ")})
+	for suffix, list := range map[string]map[string][]string{"": subjects, ", or an application's operator": perApplication} {
+		for roles, names := range list {
+			rows = append(rows, []string{roles + suffix, strings.Join(slices.Sorted(slices.Values(names)), ", ")})
+		}
 	}
-	slices.Sort(own)
+	slices.SortFunc(rows, slices.Compare)
 	p.heading(2, "Operators of applications")
 	p.text("An operator with `--application` has the access of a worker with these applications, and can manage what they own, as the table shows. " +
 		"Everything else is `FORBIDDEN`, including message histories, workers, webhooks, metrics and the audit log.")
@@ -138,7 +140,6 @@ func (p *page) requestSubjects(t *testing.T) {
 		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol, and " +
 		"`waybill user permissions NAME` prints the subjects of any user. [Compatibility functions](aliases.md#built-in-functions) have their own tables.")
 	p.table(rows, "Least role", "Subjects")
-	p.text("An application's operator can use the subjects of a worker, and also these: " + strings.Join(own, ", ") + ".")
 }
 
 // otherSubjects adds the permissions that no rule grants. The role admin has all of them.

@@ -11,12 +11,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/x/typed"
 )
 
 var update = flag.Bool("update", false, "rewrite the generated pages in docs/reference")
@@ -26,51 +28,82 @@ const regenerate = "go test ./cmd/waybill/internal/cli -run TestReference -updat
 func TestReference_CLIIsCurrent(t *testing.T) {
 	root := mustParser(t).Model.Node
 	p := newPage("CLI reference")
-	p.text("This page lists every command of `waybill` with its purpose and the names of its flags. " +
-		"`waybill help COMMAND` also describes each argument and flag, with its default, and gives examples.")
-	p.index(root)
-	p.heading(2, "Connection, queue names and exit codes")
+	p.text("This page lists every command of `waybill`. For the meaning and the default of each argument and flag, and for examples, " +
+		"run `waybill help COMMAND`. The CLI calls a run an *execution*, and the queue of a stage a *route*.")
 	p.text("Every command accepts these flags, most of which are [connection options](connection.md): " +
 		strings.Join(flagNames(root.Flags), ", ") + ".")
-	p.code("text", strings.TrimSpace(helpFooter))
+	p.text("The rules that also apply outside the CLI are in [Rules of delivery](delivery.md) and [Rules of runs](runs.md).")
+	p.heading(2, "Connection, queue names and exit codes")
+	footer := slices.DeleteFunc(strings.Split(strings.TrimSpace(helpFooter), "\n\n"), func(paragraph string) bool {
+		return strings.HasPrefix(paragraph, "Terms:") // the glossary has them
+	})
+	p.code("text", strings.Join(footer, "\n\n"))
 	p.text("A command that selects several queues also takes an execution's id or a topic. " +
 		"If a bare name such as `orders` matches more than one of an execution, a named queue and a topic, " +
 		"a command that changes messages requires the explicit form, such as `/jobs/orders`.")
-	for _, c := range root.Children {
-		p.heading(2, "waybill "+c.Name)
-		p.command(c)
+	p.commands(root)
+	for _, path := range explainedCommands {
+		if details[path] == "" {
+			t.Errorf("got no long help for %q, want one, because explainedCommands lists it", path)
+		}
 	}
 	p.heading(2, "Shared flags")
 	for _, set := range flagSets {
 		if p.shared[set.title] == nil {
 			t.Errorf("got no command with the %s, want one", set.title)
 		}
-		p.heading(3, set.title)
-		if set.seeAlso == "" {
-			p.flagTable(p.shared[set.title])
-		} else {
-			p.text(strings.Join(flagNames(p.shared[set.title]), ", ") + ". See " + set.seeAlso + ".")
-		}
+		p.flagSet(set)
 	}
 	p.compare(t, "cli.md")
 }
 
+// explainedCommands lists the commands whose long help has rules that no other reference page has.
+var explainedCommands = []string{
+	"init", "work", "relay", "message wait", "execution wait", "execution result", "webhook rotate",
+	"mesh diagnose", "mesh reconcile", "user add", "user limits", "user rotate", "user rm", "user permissions",
+	"config apply", "backup", "restore", "cluster status", "cluster verify", "cluster remove",
+}
+
 // flagSet names a struct of flags that several commands embed.
 type flagSet struct {
-	title   string
-	fields  reflect.Type
-	seeAlso string // links to the page that describes the flags, unless the CLI's page does
+	title  string
+	fields reflect.Type
+	// isElsewhere reports whether another page describes a flag, and seeAlso is the sentence that links to that page.
+	isElsewhere func(*kong.Flag) bool
+	seeAlso     string
 }
 
 var flagSets = []flagSet{
-	{title: "Node flags", fields: reflect.TypeFor[nodeFlags]()},
-	{title: "Delivery flags", fields: reflect.TypeFor[deliveryFlags]()},
+	{
+		title: "Node flags", fields: reflect.TypeFor[nodeFlags](), isElsewhere: isProcessKey,
+		seeAlso: "Each sets the [configuration key](configuration.md#process-keys) of the same name. The other flags have no key:",
+	},
+	{
+		title: "Delivery flags", fields: reflect.TypeFor[deliveryFlags](), isElsewhere: anyFlag,
+		seeAlso: "Each sets a [publish header](protocol.md#publish-headers).",
+	},
 	{title: "Handler flags", fields: reflect.TypeFor[handlerFlags]()},
-	{title: "Queue option flags", fields: optionFlagsType(), seeAlso: "[Queue options](queue-options.md#options)"},
-	{title: "Run flags", fields: reflect.TypeFor[runFlags]()},
+	{
+		title: "Queue option flags", fields: optionFlagsType(), isElsewhere: anyFlag,
+		seeAlso: "See [Queue options](queue-options.md#options).",
+	},
+	{
+		title: "Run flags", fields: reflect.TypeFor[runFlags](), isElsewhere: anyFlag,
+		seeAlso: "See [Options of a start](runs.md#options-of-a-start).",
+	},
 	{title: "Selector flags", fields: reflect.TypeFor[dlqSelector]()},
-	{title: "Restriction flags", fields: reflect.TypeFor[restrictionFlags](), seeAlso: "[Restrictions](access.md#restrictions)"},
+	{
+		title: "Restriction flags", fields: reflect.TypeFor[restrictionFlags](), isElsewhere: anyFlag,
+		seeAlso: "See [Restrictions](access.md#restrictions).",
+	},
 	{title: "Watch flags", fields: reflect.TypeFor[watchFlags]()},
+}
+
+func anyFlag(*kong.Flag) bool { return true }
+
+func isProcessKey(f *kong.Flag) bool {
+	name := strings.ReplaceAll(f.Name, "-", "_")
+	return slices.ContainsFunc(up.Keys(new(up.Options)), func(k config.Key) bool { return k.Name == name })
 }
 
 // find returns the members of the set among flags, or nil unless flags has all of them.
@@ -94,13 +127,15 @@ func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	p := newPage("Configuration reference")
 	p.text("A configuration file is a YAML mapping, or a list with exactly one mapping. A dot in a key below means nesting. " +
 		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema. " +
+		"Durations and sizes take a number or a [unit](value-formats.md), so `max_age_ms: 14d` equals `max_age_ms: 1209600000`. " +
 		"[Aliases and ignored keys](aliases.md#configuration) are listed separately.")
 	p.text("A key's environment variable is `WAYBILL_` and the key in uppercase, with `_` for each dot. " +
 		"For example, `WAYBILL_TLS_CERT_FILE` sets `tls.cert_file`. Commas separate the entries of a list. " +
 		"The keys under `queue_configs`, `brokers` and `routes` have no variables.")
 	p.heading(2, "Process keys")
 	p.text("`waybill up` reads these keys at every start, from the `--config` file, the environment and its flags, " +
-		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file.")
+		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file. " +
+		"In `listen` and `http`, port 0 selects a free port.")
 	p.keys("", process)
 	p.heading(2, "Mesh keys")
 	p.text("These keys are stored in the mesh. The `--config` file sets them only if the mesh has no configuration yet; " +
@@ -210,46 +245,51 @@ func (p *page) table(rows [][]string, header ...string) {
 // escape protects plain text from being rendered as Markdown.
 var escape = strings.NewReplacer("*", `\*`, "<", `\<`).Replace
 
-// guidePath matches the path of a guide in help text, which the page turns into a link.
-var guidePath = regexp.MustCompile(`docs/(how-to/[a-z-]+\.md)`)
-
 func quote(value any) string { return fmt.Sprintf("`%v`", value) }
 
-// index adds a table of links to the top-level commands, with a row for each group.
-func (p *page) index(root *kong.Node) {
-	var rows [][]string
+// commands adds a section for each group of top-level commands, with a table and the long help of explainedCommands.
+func (p *page) commands(root *kong.Node) {
+	var titles []string
+	groups := map[string][]*kong.Node{}
 	for _, c := range root.Children {
-		group, link := strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name)
-		if last := len(rows) - 1; last >= 0 && rows[last][0] == group {
-			rows[last][1] += ", " + link
-		} else {
-			rows = append(rows, []string{group, link})
+		title := strings.TrimSuffix(c.Group.Title, ":")
+		if groups[title] == nil {
+			titles = append(titles, title)
+		}
+		groups[title] = appendCommands(groups[title], c)
+	}
+	for _, title := range titles {
+		var rows [][]string
+		for _, c := range groups[title] {
+			usage := []string{pathOf(c)}
+			for _, a := range c.Positional {
+				usage = append(usage, a.ShortSummary())
+			}
+			rows = append(rows, []string{quote(strings.Join(usage, " ")), escape(c.Help), p.flags(c)})
+		}
+		p.heading(2, title)
+		p.table(rows, "Command", "Purpose", "Flags")
+		for _, c := range groups[title] {
+			if path := pathOf(c); slices.Contains(explainedCommands, path) {
+				p.text(fmt.Sprintf("**%#q**: %s", path, escape(details[path])))
+			}
 		}
 	}
-	p.table(rows, "Purpose", "Commands")
 }
 
-// command adds a paragraph for a command and one for each of its subcommands. It omits a command that only groups others.
-func (p *page) command(c *kong.Node) {
-	path, flags := pathOf(c), p.flags(c)
-	if c.Leaf() || flags != "" || details[path] != "" {
-		usage := []string{path}
-		for _, a := range c.Positional {
-			usage = append(usage, a.ShortSummary())
-		}
-		help := guidePath.ReplaceAllString(escape(c.Help+" "+details[path]), "[$0](../$1)")
-		p.text(fmt.Sprintf("**%#q**: %s %s", strings.Join(usage, " "), help, flags))
+// appendCommands appends c and its subcommands to list. It omits a command that only groups others.
+func appendCommands(list []*kong.Node, c *kong.Node) []*kong.Node {
+	if c.Leaf() || len(c.Flags) > 0 {
+		list = append(list, c)
 	}
 	for _, child := range c.Children {
-		p.command(child)
+		list = appendCommands(list, child)
 	}
+	return list
 }
 
-// flags returns a sentence that names a command's own flags and links to its shared ones. It is empty without flags.
+// flags names a command's own flags and links to its shared ones.
 func (p *page) flags(c *kong.Node) string {
-	if len(c.Flags) == 0 {
-		return ""
-	}
 	own := slices.Clone(c.Flags)
 	var links []string
 	for _, set := range flagSets {
@@ -260,7 +300,7 @@ func (p *page) flags(c *kong.Node) string {
 			links = append(links, fmt.Sprintf("[%s](#%s)", name, strings.ReplaceAll(name, " ", "-")))
 		}
 	}
-	return "Flags: " + strings.Join(append(flagNames(own), links...), ", ") + "."
+	return strings.Join(append(flagNames(own), links...), ", ")
 }
 
 func flagNames(flags []*kong.Flag) (names []string) {
@@ -274,10 +314,20 @@ func flagNames(flags []*kong.Flag) (names []string) {
 	return names
 }
 
-func (p *page) flagTable(flags []*kong.Flag) {
+// flagSet adds the section of a set, which describes the flags that no other page does.
+func (p *page) flagSet(set flagSet) {
+	var elsewhere []*kong.Flag
 	var rows [][]string
-	for _, f := range flags {
-		rows = append(rows, []string{quote(f.String()), escape(kong.DefaultHelpValueFormatter(f.Value))})
+	for _, f := range p.shared[set.title] {
+		if set.isElsewhere != nil && set.isElsewhere(f) {
+			elsewhere = append(elsewhere, f)
+		} else {
+			rows = append(rows, []string{quote(f.String()), escape(kong.DefaultHelpValueFormatter(f.Value))})
+		}
+	}
+	p.heading(3, set.title)
+	if elsewhere != nil {
+		p.text(strings.Join(flagNames(elsewhere), ", ") + ". " + set.seeAlso)
 	}
 	p.table(rows, "Flag", "Description")
 }
@@ -362,8 +412,12 @@ func keyValues(k *config.Key) string {
 		return quote(strings.Join(k.Allowed, "`, `"))
 	case k.Kind == config.Number && k.Max == math.MaxInt64:
 		return fmt.Sprintf("%d or more", k.Min)
+	case k.Kind == config.Number && strings.HasSuffix(k.Name, "_ms"):
+		return typed.FormatDuration(time.Duration(k.Min)*time.Millisecond) + " to " + typed.FormatDuration(time.Duration(k.Max)*time.Millisecond)
+	case k.Kind == config.Number && strings.HasSuffix(k.Name, "_bytes"):
+		return typed.FormatSize(k.Min) + " to " + typed.FormatSize(k.Max)
 	case k.Kind == config.Number:
-		return fmt.Sprintf("%d to %d", k.Min, k.Max)
+		return typed.FormatInt(k.Min) + " to " + typed.FormatInt(k.Max)
 	case k.Kind == config.Flag:
 		return "`true`, `false`"
 	case k.Kind == config.Text:
