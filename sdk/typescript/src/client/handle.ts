@@ -45,7 +45,7 @@ export interface Receipt {
   readonly listeners: number;
 }
 
-/** The state of a message. docs/how-to/results.md describes each state. */
+/** The state of a message. docs/how-to/jobs.md#check-the-status describes each state. */
 export type MessageState = "ready" | "delayed" | "running" | "succeeded" | "dead" | "cancelled" | "pending" | "unknown";
 
 /** The state of a message and, once it has finished, its result or error. */

@@ -1,4 +1,4 @@
-"""The status, result and cancellation of a published message. See docs/how-to/results.md."""
+"""The status, result and cancellation of a published message. See docs/how-to/jobs.md#check-the-status."""
 
 import base64
 import dataclasses
