@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -82,32 +84,42 @@ func overlayFlag(t testing.TB, files map[string]string) string {
 
 const sdkClientDir = "test/harness/sdkclient"
 
-// ProgramWithSDK compiles the working tree's package dir and its program dir/cmd/NAME against the SDK of b, and returns
-// the program's path. dir is relative to the repository root, and NAME is its last element. flags are for go build.
-func (b *Build) ProgramWithSDK(t testing.TB, dir string, flags ...string) string {
+// ProgramWithSDK compiles the working tree's program dir/cmd/name against the SDK of b, and returns the program's path.
+// The packages at and below dir are those of the working tree. dir is relative to the repository root. flags are for go build.
+func (b *Build) ProgramWithSDK(t testing.TB, dir, name string, flags ...string) string {
 	t.Helper()
-	root, name := repo.Root(), filepath.Base(dir)
 	if b.source != "" {
 		files := make(map[string]string)
-		for _, pattern := range []string{"*.go", "cmd/" + name + "/*.go"} {
-			replaced, _ := filepath.Glob(filepath.Join(b.source, dir, pattern)) // the patterns are valid
-			for _, file := range replaced {
-				files[file] = ""
-			}
-			current, _ := filepath.Glob(filepath.Join(root, dir, pattern))
-			for _, file := range current {
-				files[b.source+strings.TrimPrefix(file, root)] = file
-			}
+		for _, file := range filesBelow(t, b.source, dir) {
+			files[filepath.Join(b.source, file)] = ""
+		}
+		for _, file := range filesBelow(t, repo.Root(), dir) {
+			files[filepath.Join(b.source, file)] = repo.Path(file)
 		}
 		flags = append(flags, overlayFlag(t, files))
 	}
 	return filepath.Join(b.compile(t, flags, module+dir+"/cmd/"+name), name)
 }
 
+// filesBelow returns the files below dir, which need not exist. All paths are relative to root.
+func filesBelow(t testing.TB, root, dir string) (files []string) {
+	t.Helper()
+	err := fs.WalkDir(os.DirFS(root), dir, func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			files = append(files, name)
+		}
+		return err
+	})
+	if !errors.Is(err, fs.ErrNotExist) {
+		must(t, err)
+	}
+	return files
+}
+
 // connectSDK returns a client that runs the SDK of b in a child process until the test ends.
 func (b *Build) connectSDK(t testing.TB, m *Mesh) sdkclient.Client {
 	t.Helper()
-	path := b.ProgramWithSDK(t, sdkClientDir, "-trimpath=false") // the program reports the path of its SDK's source
+	path := b.ProgramWithSDK(t, sdkClientDir, "sdkclient", "-trimpath=false") // the program reports the path of its SDK's source
 	sdk := filepath.Join(cmp.Or(b.source, repo.Root()), "pkg", "client")
 	cmd := exec.Command(path, m.URL)
 	cmd.Env = environment("NATS_NKEY="+m.logins.Worker.NKey, "NATS_CA="+m.logins.Worker.CA)
