@@ -35,6 +35,8 @@ type manifest struct {
 	SavedAt     time.Time `json:"saved_at"`
 	Tick        time.Time `json:"tick"`         // the next tick of the schedules
 	FinishedJob string    `json:"finished_job"` // see backlog.App.Fill
+
+	Level7 level7Manifest `json:"level7,omitzero"`
 }
 
 func archiveOf(level format.Level) string {

@@ -48,6 +48,9 @@ func TestSavedData_FinishesItsWorkExactly(t *testing.T) { //nolint:tparallel // 
 			"backup":                     {"--data=data", false},
 			"backup resharded finalized": {"--data=data --shards=3 --resume", true},
 		} {
+			if level == format.Newest && c.isFinalized && c.restore == "" {
+				continue // finalizing changes nothing
+			}
 			t.Run(fmt.Sprintf("level %d/%s", level, name), func(t *testing.T) {
 				t.Parallel()
 				w := openSavedWork(t, build, level, c.restore)
@@ -60,8 +63,14 @@ func TestSavedData_FinishesItsWorkExactly(t *testing.T) { //nolint:tparallel // 
 				w.finishReadyWork()
 				w.finishStoppedWork()
 				w.finishSubscriptions()
+				for _, later := range w.later {
+					later.finishPresentWork()
+				}
 				w.finishDueWork()
 				w.checkResults()
+				for _, later := range w.later {
+					later.finishDueWork()
+				}
 				w.checkNothingIsLeft()
 				w.finalize()
 			})
@@ -72,10 +81,20 @@ func TestSavedData_FinishesItsWorkExactly(t *testing.T) { //nolint:tparallel // 
 // savedWork is a mesh with the saved data of one level, and the application that finishes its work.
 type savedWork struct {
 	*savedMesh
+	*savedWorker
 	manifest
 
-	app        *backlog.App
-	stopWorker func() error
+	app   *backlog.App
+	later []laterWork // of each level above format.Oldest that the data has
+}
+
+// laterWork checks the state that one level above format.Oldest has added, and finishes its work.
+type laterWork interface {
+	// finishPresentWork runs before any delay or tick is due. It leaves no client connected.
+	finishPresentWork()
+	// finishDueWork runs after a restart, when all of them are due. Its worker keeps running until drain.
+	finishDueWork()
+	drain()
 }
 
 func openSavedWork(t *testing.T, b *harness.Build, level format.Level, restoreFlags string) *savedWork {
@@ -84,6 +103,9 @@ func openSavedWork(t *testing.T, b *harness.Build, level format.Level, restoreFl
 	text, err := os.ReadFile(filepath.Join(w.dir, manifestFile))
 	must(t, err)
 	must(t, json.Unmarshal(text, &w.manifest))
+	if level >= 7 {
+		w.later = append(w.later, &level7Work{savedMesh: w.savedMesh, level7Manifest: w.Level7})
+	}
 	w.clock.Set(time.Until(w.SavedAt.Add(10 * time.Minute)))
 	if restoreFlags != "" {
 		must(t, os.RemoveAll(filepath.Join(w.dir, "data")))
@@ -114,24 +136,8 @@ func (w *savedWork) resume() {
 // open starts the mesh, and creates an application for it.
 func (w *savedWork) open() {
 	w.start("--webhook-allow=127.0.0.1") // which denies the webhook's saved URL
-	a := backlog.New(w.url, w.key("worker"))
-	w.t.Cleanup(func() { must(w.t, a.Close(context.Background())) })
-	w.app = a
-}
-
-func (w *savedWork) serve() {
-	stop := w.app.Serve(w.t.Context())
-	w.t.Cleanup(func() { must(w.t, stop()) })
-	w.stopWorker = stop
-}
-
-// drain stops the application, and requires that its handlers have made no further calls.
-func (w *savedWork) drain() {
-	must(w.t, w.stopWorker())
-	must(w.t, w.app.Close(w.t.Context()))
-	if len(w.app.Calls) > 0 {
-		w.t.Errorf("got the further call %q, want none", <-w.app.Calls)
-	}
+	w.app = backlog.New(w.url, w.key("worker"))
+	w.savedWorker = newSavedWorker(w.t, w.app.Base)
 }
 
 func (w *savedWork) finalize() {
@@ -141,25 +147,10 @@ func (w *savedWork) finalize() {
 	}
 }
 
-// expectCalls requires that the next calls of handlers are exactly these, in any order.
-func (w *savedWork) expectCalls(want ...string) {
-	w.t.Helper()
-	for missing := slices.Clone(want); len(missing) > 0; {
-		call := harness.Receive(w.t, fmt.Sprintf("the calls %q", missing), w.app.Calls)
-		i := slices.Index(missing, call)
-		if i < 0 {
-			w.t.Fatalf("got the call %q, want one of %q", call, missing)
-		}
-		missing = slices.Delete(missing, i, i+1)
-	}
-}
-
 func (w *savedWork) checkUsers() {
 	for _, user := range []string{"restricted", "removed"} {
-		p := harness.Program(w.t, user, w.command(user, "pub queue open/saved.square {}"))
-		p.Exit(harness.Timeout)
-		if !strings.Contains(p.Output(), "FORBIDDEN") {
-			w.t.Errorf("publish of the user %s: got %q, want FORBIDDEN", user, p.Output())
+		if got := w.refusal(user, "pub queue open/saved.square {}"); !strings.Contains(got, "FORBIDDEN") {
+			w.t.Errorf("publish of the user %s: got %q, want FORBIDDEN", user, got)
 		}
 	}
 }
@@ -284,7 +275,7 @@ func (w *savedWork) finishDueWork() {
 	)
 }
 
-func (w *savedWork) scheduledRun() string { return "saved-run-" + w.Tick.Format("20060102T150405Z") }
+func (w *savedWork) scheduledRun() string { return scheduledID("saved-run", w.Tick) }
 
 func (w *savedWork) checkResults() {
 	for id, want := range map[string]int{
@@ -308,5 +299,8 @@ func (w *savedWork) checkNothingIsLeft() {
 		})
 	})
 	w.drain()
+	for _, later := range w.later {
+		later.drain()
+	}
 	w.do("mesh reconcile")
 }

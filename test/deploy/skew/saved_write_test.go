@@ -25,8 +25,10 @@ const (
 	webhookSecret   = "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
 
+const backlogDir = "test/deploy/skew/backlog"
+
 // saveBaseline writes the archive of the baseline's format level with the baseline's programs and SDK, unless that level
-// has one.
+// has one. Level 6 has, so the baseline supports all state that this function adds.
 func saveBaseline(t *testing.T) {
 	t.Helper()
 	release, err := baseline.Read()
@@ -38,8 +40,11 @@ func saveBaseline(t *testing.T) {
 	for _, name := range []string{"users.json", "admin.nk"} { // without certificates, which would expire
 		must(t, os.Rename(filepath.Join(site, name), filepath.Join(m.dir, name)))
 	}
-	must(t, os.WriteFile(filepath.Join(m.dir, "waybill.yaml"), []byte("auth: {users_file: users.json}\n"), 0o600))
-	m.start("--shards=2", "--webhook-allow=127.0.0.2")
+	start := func(config string) {
+		must(t, os.WriteFile(filepath.Join(m.dir, "waybill.yaml"), []byte("auth: {users_file: users.json}\n"+config), 0o600))
+		m.start("--shards=2", "--webhook-allow=127.0.0.2")
+	}
+	start(historyLimits)
 	archive := archiveOf(m.level())
 	if _, err := os.Stat(archive); err == nil {
 		t.Logf("keeping %s, because saved data is never replaced", archive)
@@ -50,18 +55,25 @@ func saveBaseline(t *testing.T) {
 	m.do("user add restricted --role producer --application other")
 	m.do("user add removed --role producer")
 	m.do("user rm removed")
-	fill := exec.CommandContext(t.Context(), old.ProgramWithSDK(t, "test/deploy/skew/backlog"), m.url, m.key("worker"))
-	fill.Stderr = t.Output()
-	finishedJob, err := fill.Output()
-	must(t, err)
+	seven := &level7Saver{savedMesh: m, filler: old.ProgramWithSDK(t, backlogDir, "level7")}
+	seven.addHistory(filepath.Join(site, "service.nk"))
+	terminate(t, m.process)
+	start("")
+	finishedJob := m.output(exec.CommandContext(t.Context(), old.ProgramWithSDK(t, backlogDir, "backlog"), m.url, m.key("worker")))
 	m.do("queue define saved.echo --queue-concurrency 7")
 	tick := m.addSchedules()
 	m.addWebhook()
 	m.addSubscribers()
+	worker := seven.addWork(tick)
 	m.do("backup", backupFile)
+	seven.requireHeldEnding()
 	terminate(t, m.process)
+	if worker.Ended() {
+		t.Fatal("got an exit of the worker, want it to run a handler until the mesh has stopped")
+	}
+	worker.Kill()
 
-	text, err := json.Marshal(manifest{Commit: release.Commit, SavedAt: time.Now().UTC(), Tick: tick, FinishedJob: string(finishedJob)})
+	text, err := json.Marshal(manifest{Commit: release.Commit, SavedAt: time.Now().UTC(), Tick: tick, FinishedJob: finishedJob, Level7: seven.level7Manifest})
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(m.dir, manifestFile), text, 0o600))
 	must(t, pack(m.dir, archive))
@@ -83,11 +95,10 @@ func (m *savedMesh) addWebhook() {
 	m.do("webhook add invoices http://127.0.0.2/ --queue hooks/invoice --secret", webhookSecret)
 }
 
-// addSubscribers leaves two offline subscribers with event-1 and event-2, and an orphan that has missed event-2. The
-// orphan has the default retention, which takes 30 s to expire.
+// addSubscribers leaves two offline subscribers with event-1 and event-2, and an orphan that has missed event-2.
 func (m *savedMesh) addSubscribers() {
 	var subscribers []*harness.Process
-	for _, flags := range []string{"--id=billing --retention=24h", "--consumer-group=mailers --retention=forever", "--id=audit"} {
+	for _, flags := range []string{"--id=billing --retention=24h", "--consumer-group=mailers --retention=forever", "--id=audit --retention=5s"} {
 		subscribers = append(subscribers, harness.Program(m.t, flags, m.command("worker", "observe orders --concurrency=0 "+flags)))
 	}
 	harness.Await(m.t, "the subscribers are bound", func() bool { return len(m.observerStates()) == len(subscribers) })

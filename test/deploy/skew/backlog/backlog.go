@@ -1,6 +1,8 @@
 // Package backlog is the application whose unfinished work the saved data of each format level holds. A release's SDK
 // runs it to create that work, and the working tree's SDK runs it to finish the work. It may therefore use only the API
 // of the baseline, and its handlers must keep accepting the arguments in all saved data.
+//
+// This package has the state of format level 6. Each later level has a subpackage with the state that it has added.
 package backlog
 
 import (
@@ -13,7 +15,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/natsauth"
 )
 
 // Later is the time after which the delayed messages, retries, timeouts and deadlines of the backlog are due.
@@ -44,7 +45,7 @@ type (
 
 // App declares the jobs and stages, and has a handler for each.
 type App struct {
-	*app.App
+	Base
 
 	Echo   *app.ResultJob[Text, string]
 	Post   *app.Job[Number] // FIFO for each account
@@ -55,9 +56,6 @@ type App struct {
 	Ask    *app.Stage[Question]
 	Decide *app.JoinStage[Question, int, int] // returns the value of its signal, or 0 after a timeout
 
-	// Calls receives a description of each call of a handler.
-	Calls chan string
-
 	isBroken bool
 	mu       sync.Mutex
 	posted   map[string][]int // by account
@@ -65,11 +63,10 @@ type App struct {
 
 // New returns the application for the mesh at url, which it logs in to with the key in the file nkey.
 func New(url, nkey string) *App {
-	const maxCalls = 1000
-	base := app.New("saved")
-	base.Address, base.Auth = url, &natsauth.Options{NKey: nkey}
+	common := NewBase("saved", url, nkey)
+	base := common.App
 	a := &App{
-		App:    base,
+		Base:   common,
 		Echo:   app.NewResultJob[Text, string](base, "echo", client.ResultTTL(24*time.Hour), client.Backoff(Later)),
 		Post:   app.NewJob[Number](base, "post", client.FIFO(), client.GroupField("account"), client.OnDeadLetter("block")),
 		Ended:  app.NewJob[app.RunEnd](base, "ended"),
@@ -78,7 +75,6 @@ func New(url, nkey string) *App {
 		Sum:    app.NewJoinStage[struct{}, int, int](base, "sum"),
 		Ask:    app.NewStage[Question](base, "ask"),
 		Decide: app.NewJoinStage[Question, int, int](base, "decide"),
-		Calls:  make(chan string, maxCalls),
 		posted: make(map[string][]int),
 	}
 	a.Echo.Work(a.echo)
@@ -90,17 +86,6 @@ func New(url, nkey string) *App {
 	a.Ask.Work(a.ask)
 	a.Decide.Work(a.decide)
 	return a
-}
-
-// Serve starts a worker for the named handlers, or for all. The function stop drains it and returns its error.
-func (a *App) Serve(ctx context.Context, names ...string) (stop func() error) {
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan error, 1)
-	go func() { done <- a.Run(ctx, app.WithoutSignals(), app.Only(names...)) }()
-	return sync.OnceValue(func() error {
-		cancel()
-		return <-done
-	})
 }
 
 var errBroken = errors.New("the handler is broken")

@@ -112,13 +112,4 @@ func (f *filler) start(ctx context.Context, id string, input app.Input, opts ...
 	f.note(err)
 }
 
-func (f *filler) awaitCalls(ctx context.Context, n int) {
-	for i := range n {
-		select {
-		case <-f.Calls:
-		case <-ctx.Done():
-			f.note(fmt.Errorf("got %d calls of handlers, want %d: %w", i, n, ctx.Err()))
-			return
-		}
-	}
-}
+func (f *filler) awaitCalls(ctx context.Context, n int) { f.note(f.AwaitCalls(ctx, n)) }
