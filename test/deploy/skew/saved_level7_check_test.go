@@ -258,7 +258,7 @@ func (w *level7Work) finishSubscriptions() {
 	observe("ledger", "numbers", client.ObserverID("ledger"))
 	observe("small", "numbers", client.ConsumerGroup("sorters"), client.ObserverID("small"), client.Filter(smallFilter))
 	w.expectCalls(`ledger {"n":1}`, `ledger {"n":50}`, `ledger {"n":99}`, `ledger {"n":2}`, `small {"n":1}`, `small {"n":2}`)
-	if got := w.observers("numbers")[filteredGroup].OfflineFilters; len(got) != 1 || got[0].Member != "large" || got[0].Filter != largeFilter {
+	if got := w.observers("numbers")[filteredGroup].OfflineFilters; len(got) != 1 || got[0].Member != "worker:large" || got[0].Filter != largeFilter {
 		t.Errorf("got the offline filters %+v, want %s of the member large", got, largeFilter)
 	}
 	observe("large", "numbers", client.ConsumerGroup("sorters"), client.ObserverID("large"), client.Filter(largeFilter))
