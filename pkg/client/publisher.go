@@ -26,7 +26,7 @@ const (
 	sweepInterval     = 250 * time.Millisecond
 )
 
-const unknownOutcome = "the message may have been stored; retry with the same DedupID to avoid a duplicate"
+const unknownOutcome = "the message may have been stored; a repetition is safe only if both calls have the same DedupID, within two minutes"
 
 // errReplyLost fails the publishes that were pending when the connection was lost.
 var errReplyLost = protocol.Errorf(protocol.CodeTimeout, "the connection was lost before the publish was acknowledged: %s", unknownOutcome)

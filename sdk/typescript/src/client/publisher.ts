@@ -413,7 +413,7 @@ export class Publisher {
     const { to, signal } = call.message;
     let error = cause as WaybillError;
     if (call.unknownAttempts > 0) {
-      const remedy = "retry with the same dedupId to avoid a duplicate";
+      const remedy = "a repetition is safe only if both calls have the same dedupId, within two minutes";
       error = new WaybillError(
         "TIMEOUT",
         `the publish was not acknowledged: the message may have been stored; ${remedy}`,

@@ -311,8 +311,8 @@ class Pipeline:
             cause = f" ({result})" if item.refusal or not is_transient(result) else ""
             result = WaybillError(
                 Code.TIMEOUT,
-                f"publish was not confirmed{cause}; the message may have been stored, so publish it again only with "
-                "the same dedup_id",
+                f"publish was not confirmed{cause}; the message may have been stored, so a repetition is safe only "
+                "if both calls have the same dedup_id, within two minutes",
             )
         if item.slot:
             self._publisher.slots.release(item.slot)
