@@ -98,6 +98,17 @@ func (s *Shard) UsageElsewhere(publisher uint32) wire.Usage {
 	return wire.Usage{Memory: total.Memory - own.Memory, Storage: total.Storage - own.Storage}
 }
 
+// LargestShare returns the share of the user who holds most of each resource, according to the latest load reports.
+func (t *Tracker) LargestShare() Share {
+	largest := Share{User: "the largest user"}
+	for publisher, u := range t.publishers.Load().total {
+		if publisher != 0 { // writes without a user
+			largest.Usage = wire.Usage{Memory: max(largest.Usage.Memory, u.Memory), Storage: max(largest.Usage.Storage, u.Storage)}
+		}
+	}
+	return largest
+}
+
 // Exceeded reports whether usage exceeds room, in which zero means unlimited. If so, size returns the exceeded resource
 // of a usage, by which an eviction finds the user that holds most.
 func Exceeded(usage, room wire.Usage) (size func(wire.Usage) int64, ok bool) {

@@ -67,6 +67,6 @@ var gaugeHelp = map[string]string{
 	"queue_messages_ratio":     "Fraction of limits.queue_messages used by the fullest queue; 0 if the limit is not set.",
 	"queue_bytes_ratio":        "Fraction of limits.queue_bytes used by the fullest queue; 0 if the limit is not set.",
 	"history_quota_ratio":      "Fraction of the memory or storage quota, whichever is larger, used by the finished executions and kept results.",
-	"memory_quota_ratio":       "Fraction of the memory quota used by the fullest queue or topic. Publishes to it are refused at 1.",
-	"storage_quota_ratio":      "Fraction of the storage quota used by the fullest queue or topic. Publishes to it are refused at 1.",
+	"memory_quota_ratio":       "Fraction of the memory quota used by the fullest queue or topic. Publishes to it are refused at 1, first those of the user with the largest backlog.",
+	"storage_quota_ratio":      "Fraction of the storage quota used by the fullest queue or topic. Publishes to it are refused at 1, first those of the user with the largest backlog.",
 }

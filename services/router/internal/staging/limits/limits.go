@@ -164,8 +164,12 @@ func (e *Enforcer) CheckSpare(held wire.Usage, queueBytes, n, size int64) error 
 // Gauges returns the used fractions of the quotas and the available disk space, by gauge
 // name. largest is the largest backlog of a queue or topic.
 func (e *Enforcer) Gauges(largest wire.Usage) map[string]float64 {
-	gauges := map[string]float64{}
-	gauges["memory_quota_ratio"], gauges["storage_quota_ratio"] = e.Tracker.Ratios(largest)
+	memory, storage := e.Tracker.Ratios(largest)
+	if e.PerUser { // a user's share can be full before the quota is
+		userMemory, userStorage := e.Tracker.RatiosFor(largest, e.Tracker.LargestShare())
+		memory, storage = max(memory, userMemory), max(storage, userStorage)
+	}
+	gauges := map[string]float64{"memory_quota_ratio": memory, "storage_quota_ratio": storage}
 	gauges["history_quota_ratio"] = e.QuotaRatio(wire.Usage{Memory: e.history.memory.Load(), Storage: e.history.storage.Load()})
 	if e.reserve.measured.Load() {
 		gauges["disk_available_bytes"] = float64(e.reserve.headroom.Load())

@@ -143,3 +143,21 @@ func TestCheckSpare_LeavesHalfOfEachLimit(t *testing.T) {
 		t.Errorf("above half of the memory quota: got %v, want a refusal", err)
 	}
 }
+
+func TestGauges_ReachOneWhenPublishesAreRefused(t *testing.T) {
+	t.Parallel()
+	for _, user := range []string{"", "a"} {
+		for gauge, cost := range map[string]wire.Usage{"memory_quota_ratio": {Memory: 3}, "storage_quota_ratio": {Storage: 2}} {
+			e := NewEnforcer(Limits{StorageBytes: 60_000}, 60_000)
+			e.PerUser = user != ""
+			shard, held := e.Tracker.Own("router-00"), wire.Usage{}
+			for shard.Admit("q", held, cost, quota.Share{User: user, Usage: held.Add(cost)}) == nil {
+				held = held.Add(cost)
+			}
+			e.Tracker.ReportPublishers(wire.Load{Shards: map[string]wire.ShardLoad{"router-00": {Publishers: map[uint32]wire.Usage{7: held, 8: cost}}}})
+			if got := e.Gauges(held)[gauge]; got < 0.999 || got > 1.001 {
+				t.Errorf("user %q: got %s %.3f at the first refusal, want 1", user, gauge, got)
+			}
+		}
+	}
+}
