@@ -22,7 +22,7 @@ func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
 		delete(missing, path)
 		for line := range strings.Lines(text) {
 			args := words(line)
-			context, err := mustParser(t).Parse(args)
+			context, err := mustParser(t, onlyNamedCommand(args)).Parse(args)
 			if err != nil {
 				t.Errorf("%s: %v (%q)", strings.TrimSpace(line), err, args)
 				continue
@@ -58,9 +58,9 @@ func TestHelp_EveryCommandHasOneShortLine(t *testing.T) {
 	visit(mustParser(t).Model.Node)
 }
 
-func mustParser(t *testing.T) *kong.Kong {
+func mustParser(t *testing.T, options ...kong.Option) *kong.Kong {
 	t.Helper()
-	parser, err := newParser(&commands{}, "v1.2.3", kong.Exit(func(int) {}))
+	parser, err := newParser(&commands{}, "v1.2.3", append(options, kong.Exit(func(int) {}))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -55,7 +55,7 @@ type commands struct {
 
 	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
 	Init initCmd `cmd:"" group:"run" help:"Set up a mesh with authentication and TLS."`
-	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
+	Node natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
 	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary Waybill deployment."`
 
 	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic, or queue a job."`
@@ -76,7 +76,7 @@ type commands struct {
 
 	Mesh    meshCmd    `cmd:"" group:"operate" help:"Monitor, test and upgrade the running services."`
 	Broker  brokerCmd  `cmd:"" group:"operate" help:"Inspect, drain and retire brokers."`
-	User    userCmd    `cmd:"" group:"operate" help:"Manage users, their roles and their credentials."`
+	Users   userCmd    `cmd:"" name:"user" group:"operate" help:"Manage users, their roles and their credentials."`
 	Config  configCmd  `cmd:"" group:"operate" help:"Inspect, change and roll back the configuration."`
 	Backup  backupCmd  `cmd:"" group:"operate" help:"Write a consistent backup of a running mesh to a file."`
 	Restore restoreCmd `cmd:"" group:"operate" help:"Verify a backup and restore it into an empty mesh."`
@@ -120,8 +120,9 @@ func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong,
 // shutdown.
 func Run(ctx context.Context, args []string, version string, stdin io.Reader, stdout, stderr io.Writer) (code int) {
 	stdout, stderr = filtered(stdout), filtered(stderr)
+	args = rewriteHelpArgs(args)
 	var c commands
-	parser, err := newParser(&c, version, kong.Writers(stdout, stderr),
+	parser, err := newParser(&c, version, onlyNamedCommand(args), kong.Writers(stdout, stderr),
 		kong.Exit(func(code int) { panic(exit(code)) }), // --help and --version exit through this hook
 	)
 	if err != nil {
@@ -130,7 +131,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	}
 	defer catchExit(&code)
 	kongplete.Complete(parser) // exits if the shell requested completions
-	command, err := parser.Parse(rewriteHelpArgs(args))
+	command, err := parser.Parse(args)
 	if err != nil {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %s: %v\n  next: waybill help, or waybill help COMMAND\n", protocol.CodeInvalidArgs, err)
 		return ExitUsage
