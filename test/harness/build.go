@@ -117,13 +117,12 @@ func (b *Build) build(flags, programs []string) (dir string, err error) {
 		return "", err
 	}
 	defer lock.Close()
-	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w -X main.version=" + b.Version, "-o", shared + string(filepath.Separator)}
-	cmd := exec.Command("go", slices.Concat(args, b.flags, flags, programs)...)
-	if b.source != "" {
-		cmd.Dir, cmd.Env = b.source, environment("GOWORK="+filepath.Join(b.source, "go.work"), "PWD="+b.source)
+	var run string
+	if b == Current {
+		run = os.Getenv(runVariable)
 	}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("building version %s of %v: %w\n%s", b.Version, programs, err, out)
+	if err := buildOncePerRun(run, shared, programs, func() error { return b.runGoBuild(shared, flags, programs) }); err != nil {
+		return "", err
 	}
 	if dir, err = newPrivateDir(shared); err != nil {
 		return "", err
@@ -134,6 +133,18 @@ func (b *Build) build(flags, programs []string) (dir string, err error) {
 		}
 	}
 	return dir, nil
+}
+
+func (b *Build) runGoBuild(dir string, flags, programs []string) error {
+	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w -X main.version=" + b.Version, "-o", dir + string(filepath.Separator)}
+	cmd := exec.Command("go", slices.Concat(args, b.flags, flags, programs)...)
+	if b.source != "" {
+		cmd.Dir, cmd.Env = b.source, environment("GOWORK="+filepath.Join(b.source, "go.work"), "PWD="+b.source)
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("building version %s of %v: %w\n%s", b.Version, programs, err, out)
+	}
+	return nil
 }
 
 // sdkDir returns the directory of the Python or TypeScript SDK under test.
