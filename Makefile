@@ -71,11 +71,13 @@ run-cluster: ## Run the demo on three local nodes and kill one of them halfway
 	@bin/waybill demo --cluster $(ARGS)
 
 # The slowest packages start first. Many tests wait for timers, so more packages run at once than there are cores.
-# GOGC saves CPU time. test/harness/cache_inputs.go explains the tag.
+# GOGC saves CPU time. test/harness/cache_inputs.go explains the tag, and test/harness/build_stamp.go the id of the run.
+# Most tests create and fsync the files of a new mesh, which costs much less in memory. All other targets use the disk.
 test: SLOWEST := ./test/brokers/conformance ./cmd/waybill/internal/cli ./services/router ./test/api/sdk ./services/registry ./test/operations/security
 test: ## Run the tests that need only Go (under 150 s once compiled)
 	@start=$$(date +%s); result=PASS; \
-	GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
+	memory=$$(test/make/memory-dir.sh); trap '[ -z "$$memory" ] || rm -rf "$$memory"' EXIT; trap 'exit 1' HUP INT TERM; \
+	WAYBILL_TEST_RUN=$$start-$$$$ GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) $${memory:+-exec "env TMPDIR=$$memory"} -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
