@@ -77,7 +77,7 @@ test: SLOWEST := ./test/brokers/conformance ./cmd/waybill/internal/cli ./service
 test: ## Run the tests that need only Go (under 150 s once compiled)
 	@start=$$(date +%s); result=PASS; \
 	memory=$$(test/make/memory-dir.sh); trap '[ -z "$$memory" ] || rm -rf "$$memory"' EXIT; trap 'exit 1' HUP INT TERM; \
-	WAYBILL_TEST_RUN=$$start-$$$$ GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) $${memory:+-exec "env TMPDIR=$$memory"} -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
+	WAYBILL_TEST_RUN=$$start-$$$$ GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) $${memory:+-exec "env TMPDIR=$$memory"} -p 4 $(SLOWEST) $(PATTERNS) || result=FAIL; \
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]
