@@ -136,7 +136,7 @@ var errBroken = errors.New("the handler is broken")
 const uniqueKey = "key"
 
 func (a *App) note(ctx context.Context, in Text) (string, error) {
-	a.report(ctx, "note %s, attempt %d", in.Text, app.Delivery(ctx).Attempt)
+	a.reportf(ctx, "note %s, attempt %d", in.Text, app.Delivery(ctx).Attempt)
 	switch {
 	case a.isBroken && in.Text == "dead":
 		return "", client.Reject(errBroken)
@@ -150,7 +150,7 @@ func (a *App) note(ctx context.Context, in Text) (string, error) {
 }
 
 func (a *App) pad(ctx context.Context, in Item) (string, error) {
-	a.report(ctx, "pad %d", in.N)
+	a.reportf(ctx, "pad %d", in.N)
 	return Padded(in.N), nil
 }
 
@@ -161,23 +161,23 @@ func (a *App) ordered(name string) func(context.Context, Item) error {
 		defer a.mu.Unlock()
 		a.turns[name]++
 		d := app.Delivery(ctx)
-		a.report(ctx, "%s call %d: %d, group %q", name, a.turns[name], in.N, d.Group)
+		a.reportf(ctx, "%s call %d: %d, group %q", name, a.turns[name], in.N, d.Group)
 		return nil
 	}
 }
 
 func (a *App) ended(ctx context.Context, end app.Ended[Text]) error {
-	a.report(ctx, "ending %d of %s is %s", end.Sequence, end.Args.Text, end.Outcome)
+	a.reportf(ctx, "ending %d of %s is %s", end.Sequence, end.Args.Text, end.Outcome)
 	return nil
 }
 
 func (a *App) count(ctx context.Context, in Item) error {
-	a.report(ctx, "count %d", in.N)
+	a.reportf(ctx, "count %d", in.N)
 	return nil
 }
 
 func (a *App) ask(ctx context.Context, in Wait) (_ string, err error) {
-	a.report(ctx, "ask")
+	a.reportf(ctx, "ask")
 	in.Padding = ""
 	for range max(in.Copies, 1) {
 		err = errors.Join(err, a.await(ctx, in))
@@ -188,8 +188,8 @@ func (a *App) ask(ctx context.Context, in Wait) (_ string, err error) {
 // turn sets the state value to its signal's value.
 func (a *App) turn(ctx context.Context, in Wait, signal app.Results[int]) (none struct{}, _ error) {
 	for value, err := range signal.All(ctx) {
-		a.report(ctx, "%s is %d, %d turns left", signal.Signal, value, in.Turns)
-		if err = errors.Join(err, app.SetState(ctx, value)); err != nil {
+		a.reportf(ctx, "%s is %d, %d turns left", signal.Signal, value, in.Turns)
+		if err := errors.Join(err, app.SetState(ctx, value)); err != nil {
 			return none, err
 		}
 	}
@@ -210,15 +210,15 @@ func (a *App) leak(ctx context.Context, _ struct{}) error {
 }
 
 func (a *App) hang(ctx context.Context, _ struct{}) error {
-	a.report(ctx, "hang")
+	a.reportf(ctx, "hang")
 	if a.isBroken {
 		<-a.exit
 	}
 	return nil
 }
 
-// report describes a call in Calls, with the execution, the labels and the correlation id that its message has.
-func (a *App) report(ctx context.Context, format string, args ...any) {
+// reportf describes a call in Calls, with the execution, the labels and the correlation id that its message has.
+func (a *App) reportf(ctx context.Context, format string, args ...any) {
 	d, call := app.Delivery(ctx), fmt.Sprintf(format, args...)
 	if d.Execution != "" {
 		call = d.Execution + ": " + call

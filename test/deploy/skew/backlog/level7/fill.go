@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// FinishedJobs and FinishedRuns are the numbers of jobs and runs of 4 KiB that fill the history.
+	// FinishedJobs is the number of jobs of 4 KiB that fill the history.
 	FinishedJobs = 32
+	// FinishedRuns is the number of such runs.
 	FinishedRuns = 64
 	// LostWorker is the name of the worker that is still registered when the data is saved.
 	LostWorker = "lost"
