@@ -75,10 +75,14 @@ func readFiles(t *testing.T, dir string, names ...string) map[string][]byte {
 // The files start their own meshes with the SDK's test helper.
 func TestTypeScript_ClientAndWorkerPassMeshTests(t *testing.T) {
 	t.Parallel()
-	node := exec.CommandContext(t.Context(), "node", "--test", "app.mesh.js", "client.mesh.js", "handlers.mesh.js", "late.mesh.js", "job-ends.mesh.js", "manage.mesh.js", "runs.mesh.js", "worker.mesh.js")
-	node.Dir = filepath.Dir(harness.TypeScript(t, typescriptDriverSource))
-	node.Env = append(os.Environ(), "WAYBILL_PROGRAM="+harness.Binary(t))
-	runToEnd(t, node)
+	dir := filepath.Dir(harness.TypeScript(t, typescriptDriverSource))
+	for _, file := range []string{"app", "client", "handlers", "late", "job-ends", "manage", "runs", "worker"} {
+		t.Run(file, func(t *testing.T) {
+			node := exec.CommandContext(t.Context(), "node", "--test", file+".mesh.js")
+			node.Dir, node.Env = dir, append(os.Environ(), "WAYBILL_PROGRAM="+harness.Binary(t))
+			runToEnd(t, node)
+		})
+	}
 }
 
 // The test is not parallel: it compiles the SDK, which takes minutes on cores that it shares with other tests.
