@@ -78,6 +78,7 @@ func TestTypeScript_ClientAndWorkerPassMeshTests(t *testing.T) {
 	dir := filepath.Dir(harness.TypeScript(t, typescriptDriverSource))
 	for _, file := range []string{"app", "client", "handlers", "late", "job-ends", "manage", "runs", "worker"} {
 		t.Run(file, func(t *testing.T) {
+			t.Parallel()
 			node := exec.CommandContext(t.Context(), "node", "--test", file+".mesh.js")
 			node.Dir, node.Env = dir, append(os.Environ(), "WAYBILL_PROGRAM="+harness.Binary(t))
 			runToEnd(t, node)
