@@ -5,7 +5,9 @@ package relay_test
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -23,6 +25,23 @@ func groupRows(n int) []string {
 	return names
 }
 
+// wantPerGroup is like want, but checks the order only within each group, because the groups of a queue take turns.
+func (in inbox) wantPerGroup(t *testing.T, payloads ...string) {
+	t.Helper()
+	got, want := map[string][]string{}, map[string][]string{}
+	add := func(groups map[string][]string, payload string) {
+		_, group, _ := strings.Cut(payload, "@")
+		groups[group] = append(groups[group], payload)
+	}
+	for _, payload := range payloads {
+		add(want, payload)
+		add(got, string(harness.Receive(t, payload, in).Data))
+	}
+	if !maps.EqualFunc(got, want, slices.Equal) {
+		t.Fatalf("got the messages %q, want %q", got, want)
+	}
+}
+
 func TestGroup_StopsAtRefusedRowInsidePipeline(t *testing.T) {
 	s, names := newSite(t), groupRows(100)
 	in := s.work("r")
@@ -31,8 +50,7 @@ func TestGroup_StopsAtRefusedRowInsidePipeline(t *testing.T) {
 	s.exec(`UPDATE waybill_outbox SET headers = '{"Waybill-Priority": 256}' WHERE payload = '60@a'`)
 	s.exec(`UPDATE waybill_outbox SET dedup_id = 'same' WHERE payload IN ('0@a', '61@a')`) // a duplicate must not restart the group
 	s.startRelay()
-	in.want(t, names[:60]...)
-	in.want(t, "1@b", "2@b")
+	in.wantPerGroup(t, slices.Concat(names[:60], []string{"1@b", "2@b"})...)
 	s.awaitRows(append([]string{"60@a INVALID_ARGS"}, names[61:]...)...)
 	s.exec(`UPDATE waybill_outbox SET headers = '{}', error = NULL`)
 	in.want(t, "60@a")
@@ -90,7 +108,8 @@ func TestGroup_KeepsOrderAndRefusalAcrossFailoverAndRelayCrash(t *testing.T) {
 		t.Errorf("got %d messages, want %d", got, refused)
 	}
 	in := make(inbox, rows)
-	if _, err := s.mesh.Connect().Work(t.Context(), "e", "r", in.handle, client.Concurrency(1)); err != nil {
+	// Without the queue's limit, the messages since the failover would not wait for those that the new owner has recovered.
+	if _, err := s.mesh.Connect().Work(t.Context(), "e", "r", in.handle, client.Concurrency(1), client.QueueConcurrency(1000)); err != nil {
 		t.Fatal(err)
 	}
 	in.want(t, names[:refused]...)
